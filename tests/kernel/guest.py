@@ -27,6 +27,13 @@ WRITEBACK_OPTIONS = ["max_background=2", "binding=fuser", "binding=fuser,max_bac
 WRITEBACK_CHECKS = [name for name in several_mounts.CHECKS if name.startswith("a_store_is_seen")]
 # The mount that appends, and how it opens the log. The followers use mount 0.
 APPENDERS = {"direct": (0, os.O_WRONLY | os.O_APPEND), "cached": (0, os.O_RDWR), "other_mount": (1, os.O_WRONLY | os.O_APPEND)}
+# What a program does before a crash, and what must hold afterwards. The NFS server is known by the name of its threads.
+WITHOUT_SYNCFS = {
+    "copies": ("for n in range(8): Path(f'new{n}').write_bytes(b'x' * 9000 * n)\nos.rename('new7', 'moved'); os.sync()",
+               "sorted(map(os.path.getsize, os.listdir())) == [9000 * n for n in range(8)] and os.path.exists('moved')"),
+    "nfsd": ("Path('/proc/self/comm').write_text('nfsd'); os.mkdir('a'); os.mkdir('b'); os.rename('a', 'c'); os.rmdir('b')",
+             "os.listdir() == ['c']"),
+}
 ENCRYPTED = Path("/disk/encrypted")
 DISK_KEY = Path("/disk.key")
 # Small objects travel in the metadata log, and large ones go to the OSDs.
@@ -76,6 +83,23 @@ def syncfs_is_refused() -> None:
     refused = subprocess.run(["holdfast", "up", "/disk/refused", "--mount", "/mnt", "-o", "syncfs"], capture_output=True, text=True)
     assert refused.returncode != 0 and f"needs Linux 6.18 or later, and this is {os.uname().release}" in refused.stderr, refused.stderr
     assert not Path("/disk/refused").exists()
+
+
+def survives_a_crash(name: str, script: str, check: str) -> None:
+    """The script ends the process itself, so that nothing is written back after its last line."""
+    data, point = Path("/disk", name), f"/{name}"
+    os.mkdir(point)
+    server = Server(data, "--osds", "1", "--mount", point)
+    assert [mount["by"] for mount in json.loads(holdfast(data, "status", "--json"))["mount_syncs"]] == ["close"]
+    script = f"import os\nfrom pathlib import Path\n{script}\nos.kill({server.process.pid}, 9)"
+    subprocess.run([sys.executable, "-Sc", script], cwd=point, check=True)
+    server.process.wait()
+
+    server = Server(data, "--osds", "1", "--mount", point)
+    subprocess.run([sys.executable, "-Sc", f"import os\nassert {check}"], cwd=point, check=True)
+    server.process.terminate()
+    assert server.process.wait() == 0
+    subprocess.run(["rm", "-r", str(data)], check=True)
 
 
 def put_objects() -> None:
@@ -216,6 +240,8 @@ def search() -> None:
 
 def first_boot() -> None:
     report("syncfs", syncfs_is_refused)
+    for name, (script, condition) in WITHOUT_SYNCFS.items():
+        report(name, survives_a_crash, name, script, condition)
     for binding in ("dev", "fuser"):
         server = Server(Path("/disk/plain"), "--osds", "1", "--mount", Server.mnt, "-o", f"binding={binding}")
         for name, check in CASES.items():

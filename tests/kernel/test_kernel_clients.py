@@ -128,7 +128,7 @@ def check(a, *arguments):
 def test_an_automount_makes_its_first_user_wait_for_the_node(a):
     """The machines of the suite `systemd` share the host's kernel, which may lack autofs."""
     line = blocks("use/mount.md", "mount(8) and fstab", "fstab").splitlines()[1]
-    line = line.replace("a,b,c", "10.0.0.2").replace("client.token", "mounts/client.token,memory=128M,x-systemd.automount")
+    line = line.replace("a:7400,b:7400,c:7400", "10.0.0.2").replace("client.token", "mounts/client.token,memory=128M,x-systemd.automount")
     a.append("/etc/fstab", f"{line}\n")
     a(AUTOMOUNT)
 

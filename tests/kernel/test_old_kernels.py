@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from guest import APPENDERS, WRITEBACK_CHECKS, WRITEBACK_OPTIONS
+from guest import APPENDERS, WITHOUT_SYNCFS, WRITEBACK_CHECKS, WRITEBACK_OPTIONS
 from support.workloads.kernel_cases import CASES
 from support.workloads.kernel_search import first_seed
 from machine import TOOLS, Machine
@@ -104,6 +104,11 @@ def test_a_disk_key_and_luks_on_old_kernels(machine):
 
 def test_syncfs_is_refused_on_old_kernels(results):
     require(results, "syncfs")
+
+
+@pytest.mark.parametrize("name", WITHOUT_SYNCFS)
+def test_synced_copies_and_nfs_changes_survive_a_crash_on_old_kernels(results, name):
+    require(results, name)
 
 
 def test_puts_on_fscrypt_survive_a_power_cut(results):

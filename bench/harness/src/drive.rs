@@ -13,6 +13,10 @@ use std::time::Instant;
 /// The sysfs directory of a block device, or of the device that holds a file.
 fn sysfs(path: &Path) -> io::Result<PathBuf> {
     let meta = path.metadata()?;
+    // The loop device of a Holdfast mount holds none of its data.
+    if !meta.file_type().is_block_device() && machine::mount_of(path).is_ok_and(|mount| mount.fs_type.ends_with(".holdfast")) {
+        return Err(io::ErrorKind::NotFound.into());
+    }
     let device = if meta.file_type().is_block_device() { meta.rdev() } else { meta.dev() };
     std::fs::canonicalize(format!("/sys/dev/block/{}:{}", libc::major(device), libc::minor(device)))
 }

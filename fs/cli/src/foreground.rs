@@ -85,7 +85,7 @@ async fn report_waits_for_space(awaits_space: impl Fn() -> bool) -> Infallible {
 fn end_at_once(mounts: &[PathBuf]) -> ! {
     eprintln!("holdfast: interrupted again before everything was drained; writes that were not synced may be lost");
     for point in mounts {
-        let _ = holdfast_fs_fuse::detach(point);
+        let _ = holdfast_fs_fuse::abort(point);
     }
     std::process::exit(1)
 }

@@ -98,6 +98,10 @@ impl Helper {
             return if self.fake { Ok(()) } else { remount(&checked).with_context(|| format!("cannot remount {}", self.dir.display())) };
         }
 
+        if is_mounted_as_device(&self.source, &self.dir) {
+            return Ok(());
+        }
+
         line.extend(["--".into(), source.unwrap_or(&self.source).into(), self.dir.into()]);
         let Command::Mount(mut args) = Cli::try_parse_from(args::with_config(line)?)?.command else { bail!("not a mount command") };
         // The options of a configuration file override only the implied ones.
@@ -122,6 +126,14 @@ impl Helper {
             }
         })
     }
+}
+
+/// The mount table shows a loop device in place of a source that is no valid path. `mount -a` then repeats the mounted line.
+fn is_mounted_as_device(source: &str, dir: &Path) -> bool {
+    let (Ok(point), Ok(table)) = (holdfast_fs_fuse::canonical(dir), holdfast_objstore_base::real::mounts()) else { return false };
+    let mount = table.into_iter().rfind(|mount| mount.at == point).filter(|mount| mount.source != Path::new(source));
+    let is_dead = || nix::sys::statvfs::statvfs(&point).is_err();
+    mount.is_some_and(|mount| holdfast_fs_fuse::fsname_of(&mount).is_ok_and(|name| name == Path::new(source))) && !is_dead()
 }
 
 fn remount(options: &holdfast_fs_fuse::MountOptions) -> anyhow::Result<()> {

@@ -49,12 +49,8 @@ pub enum Answer<'a> {
     Later(BoxFuture<'a, Reply>),
 }
 
-/// A request gets EIO once it has waited for `limit` while `progress` stood still. Its work continues.
-pub struct RequestTimeout {
-    pub limit: std::time::Duration,
-    /// Must not block.
-    pub progress: Box<dyn Fn() -> u64 + Send>,
-}
+/// Returns a number that changes while written data is being stored. It must not block.
+pub type WriteProgress = Box<dyn Fn() -> u64 + Send>;
 
 /// A node that the kernel forgets `lookups` lookups of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -106,9 +102,19 @@ pub trait Filesystem: Send + Sync + 'static {
     /// The kernel repeats an open of `node` that a crashed process had read.
     fn open_repeated(&self, _node: NodeId) {}
 
-    /// The limit on each request's wait. Only the `/dev/fuse` loop applies it.
-    fn request_timeout(&self) -> Option<RequestTimeout> {
+    /// A request gets EIO once it has waited this long without [`Self::write_progress`]. Its work continues.
+    /// Only the `/dev/fuse` loop applies it.
+    fn request_timeout(&self) -> Option<std::time::Duration> {
         None
+    }
+
+    fn write_progress(&self) -> WriteProgress {
+        Box::new(|| 0)
+    }
+
+    /// Whether a close is what makes a file durable. The close of an exiting program is then worth waiting for.
+    fn commits_at_close(&self) -> bool {
+        false
     }
 
     /// Whether every request waits because the cluster cannot be reached. Must not block.

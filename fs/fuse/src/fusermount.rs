@@ -17,9 +17,6 @@ fn run(arguments: &[&str], point: &Path, socket: Stdio) -> io::Result<()> {
 }
 
 pub(crate) fn mount(point: &Path, o: &MountOptions) -> io::Result<DevFd> {
-    if o.syncfs {
-        return Err(io::Error::other("the option syncfs needs root"));
-    }
     if o.suid || o.dev {
         tracing::warn!("a mount without root is always nosuid and nodev");
     }

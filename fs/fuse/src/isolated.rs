@@ -44,7 +44,10 @@ impl Writer {
     fn start(device: RawFd) -> io::Result<Self> {
         let ((messages, received), (reply, results)) = (mpsc::sync_channel::<(Vec<u8>, Sleeper)>(1), mpsc::sync_channel(1));
         std::thread::Builder::new().name("fuse-notify".into()).spawn(move || {
-            keep_only(device);
+            // This thread may be the last of its process. Only its exit closes the new table. See `hold_mount_namespace`.
+            if keep_only(device) {
+                std::mem::forget(std::fs::File::open(crate::fuseblk::MOUNT_NAMESPACE));
+            }
             // SAFETY: a message comes only while its sender has the device open.
             let device = unsafe { BorrowedFd::borrow_raw(device) };
             for (message, sleeper) in received {
@@ -55,12 +58,14 @@ impl Writer {
     }
 }
 
-/// Before Linux 5.9 this does nothing, and the thread works with the shared table.
-fn keep_only(device: RawFd) {
+/// Before Linux 5.9 this does nothing and returns false, and the thread works with the shared table.
+fn keep_only(device: RawFd) -> bool {
     // SAFETY: both calls close descriptors only in a new table of the calling thread, which owns none and uses only `device`.
     unsafe {
-        if libc::syscall(libc::SYS_close_range, device + 1, u32::MAX, libc::CLOSE_RANGE_UNSHARE) == 0 && device > 0 {
+        let has_table = libc::syscall(libc::SYS_close_range, device + 1, u32::MAX, libc::CLOSE_RANGE_UNSHARE) == 0;
+        if has_table && device > 0 {
             libc::syscall(libc::SYS_close_range, 0, device - 1, 0);
         }
+        has_table
     }
 }

@@ -5,6 +5,7 @@
 
 use crate::dev::{self, Agreed, DevFd, InitError, Pauser};
 use crate::filesystem::{Filesystem, KernelInfo};
+use crate::fuseblk::SyncCover;
 use crate::fuser;
 use crate::isolated::Isolated;
 use crate::mountpoint::{self, MountError, Unmounted};
@@ -126,6 +127,7 @@ pub struct Mounted {
     guard: Unmounter,
     /// Flags agreed at INIT.
     flags: u64,
+    sync_cover: SyncCover,
     /// `None` with the `fuser` binding.
     connection: Option<Connection>,
     isolated: Option<Arc<Isolated>>,
@@ -139,6 +141,9 @@ pub struct Connection {
     kernel: KernelInfo,
     flags: u64,
     max_write: u32,
+    /// Releases before 0.9.0 do not record it.
+    #[serde(default)]
+    sync_cover: Option<SyncCover>,
 }
 
 impl Connection {
@@ -174,6 +179,7 @@ pub struct Adopted {
 
 impl Adopted {
     pub fn new(device: OwnedFd, connection: Connection) -> io::Result<Self> {
+        crate::fuseblk::hold_mount_namespace()?;
         let connection = Connection { place: connection.place.updated(), ..connection };
         let isolated = Arc::new(Isolated::new(Arc::new(device.into())));
         let pauser = Pauser::default();
@@ -213,10 +219,16 @@ impl Adopted {
         let (fd, max_write, colocate) = (isolated.device.clone(), connection.max_write, options.colocate);
         let slots = writebacks::slots(options.max_background);
         let host_point = options.for_containers.then(|| connection.place.path.clone());
-        let live = Live::Dev(dev::Loop { fd, filesystem: filesystem.clone(), max_write, slots, colocate, restart, host_point });
+        let awaits_outage = options.syncfs;
+        let live =
+            Live::Dev(dev::Loop { fd, filesystem: filesystem.clone(), max_write, slots, colocate, awaits_outage, restart, host_point });
+        let sync_cover = connection.sync_cover.clone().unwrap_or_else(|| match options.syncfs {
+            true => SyncCover::Syncfs,
+            false => SyncCover::Close("an earlier release has made this mount".into()),
+        });
         let guard = Guard::new(connection.place.clone());
         let (guard, flags) = (Unmounter(Arc::new(guard)), connection.flags);
-        Mounted { live, filesystem, notifier, guard, flags, connection: Some(connection), isolated: Some(isolated) }
+        Mounted { live, filesystem, notifier, guard, flags, sync_cover, connection: Some(connection), isolated: Some(isolated) }
     }
 }
 
@@ -260,7 +272,7 @@ fn guard(path: &Path) -> Unmounter {
 
 fn mount_dev(o: &MountOptions, path: &Path, filesystem: Arc<dyn Filesystem>) -> Result<Mounted, MountError> {
     let io = |error| MountError::Io { path: path.into(), error };
-    let fd = mountpoint::mount(path, o)?;
+    let (fd, sync_cover) = mountpoint::mount(path, o)?;
     let guard = guard(path);
     crate::orphan::mark(&fd, path);
     let Agreed { flags, max_write, kernel } = dev::negotiate(&fd, &*filesystem, o).map_err(|e| match e {
@@ -271,20 +283,22 @@ fn mount_dev(o: &MountOptions, path: &Path, filesystem: Arc<dyn Filesystem>) -> 
     let slots = writebacks::slots(o.max_background);
     let (restart, host_point) = (dev::Restart::default(), o.for_containers.then(|| path.into()));
     let notifier = Notifier::on(&fd, Writebacks::of(restart.pauser.clone(), &kernel)).map_err(io)?;
-    let live = Live::Dev(dev::Loop { fd, filesystem: filesystem.clone(), max_write, slots, colocate: o.colocate, restart, host_point });
-    let connection = Some(Connection { place: guard.0.place.clone(), kernel, flags, max_write });
-    Ok(Mounted { live, filesystem, notifier, guard, flags, connection, isolated: None })
+    let (colocate, awaits_outage) = (o.colocate, o.syncfs);
+    let live = Live::Dev(dev::Loop { fd, filesystem: filesystem.clone(), max_write, slots, colocate, awaits_outage, restart, host_point });
+    let connection = Some(Connection { place: guard.0.place.clone(), kernel, flags, max_write, sync_cover: Some(sync_cover.clone()) });
+    Ok(Mounted { live, filesystem, notifier, guard, flags, sync_cover, connection, isolated: None })
 }
 
 fn mount_fuser(o: &MountOptions, path: &Path, filesystem: Arc<dyn Filesystem>) -> Result<Mounted, MountError> {
     let io = |error| MountError::Io { path: path.into(), error };
-    let fd = Arc::new(mountpoint::mount(path, o)?);
+    let (fd, sync_cover) = mountpoint::mount(path, o)?;
+    let fd = Arc::new(fd);
     let guard = guard(path);
     crate::orphan::mark(&fd, path);
     let (session, flags, writebacks) =
         fuser::Session::start(fd.clone(), filesystem.clone(), o, Refresher::at(&guard.0.place)).map_err(io)?;
     let notifier = Notifier::on(&fd, writebacks).map_err(io)?;
-    Ok(Mounted { live: Live::Fuser(session), filesystem, notifier, guard, flags, connection: None, isolated: None })
+    Ok(Mounted { live: Live::Fuser(session), filesystem, notifier, guard, flags, sync_cover, connection: None, isolated: None })
 }
 
 impl Mounted {
@@ -351,6 +365,10 @@ impl Mounted {
             Live::Dev(_) => "/dev/fuse (own loop)",
             Live::Fuser(_) => "/dev/fuse (fuser)",
         }
+    }
+
+    pub fn sync_cover(&self) -> &SyncCover {
+        &self.sync_cover
     }
 
     /// The flags agreed at INIT, as in [`crate::flags`].

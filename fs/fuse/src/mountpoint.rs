@@ -1,13 +1,14 @@
 //! The mount point: what is there now, mounting on it, and taking the mount away.
 
 use crate::dev::DevFd;
+use crate::fuseblk::{self, SyncCover};
 use crate::options::{Binding, MountOptions};
-use crate::{fuseblk, fusermount};
+use crate::{fusermount, own_threads, replace};
 use holdfast_objstore_base::real::{MountLine, mounts};
 use nix::unistd::geteuid;
 use std::ffi::CString;
 use std::io;
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
@@ -35,7 +36,7 @@ pub enum MountError {
     NotPermitted(PathBuf),
     #[error("the kernel speaks FUSE {major}.{minor}; at least 7.31 is needed")]
     OldKernel { major: u32, minor: u32 },
-    #[error("mount option 'syncfs' cannot be used: {0}; leave it out and use `holdfast admin sync` in place of sync")]
+    #[error("mount option 'syncfs' cannot be used: {0}; without the option, files are committed when they are closed")]
     NoSyncfs(String),
     #[error("mounting on {} failed: {error}", .path.display())]
     Io { path: PathBuf, error: io::Error },
@@ -155,7 +156,9 @@ fn examine(path: &Path) -> Result<(PathBuf, bool), MountError> {
 /// whose daemon died stays, and keeps programs out of the directory below it. Returns the canonical path.
 pub fn check_mountpoint(options: &MountOptions) -> Result<PathBuf, MountError> {
     let real = if options.automount_link.is_some() { options.mountpoint.clone() } else { examine(&options.mountpoint)?.0 };
-    fuseblk::device_for(options)?;
+    if options.syncfs {
+        fuseblk::check(options).map_err(MountError::NoSyncfs)?;
+    }
     crate::mount::open_device(&real, false).map(|_| real)
 }
 
@@ -164,13 +167,40 @@ fn cstring(bytes: &[u8]) -> io::Result<CString> {
 }
 
 /// Mounts, through fusermount3 if this process may not. The kernel queues INIT on the returned device.
-pub(crate) fn mount(path: &Path, o: &MountOptions) -> Result<DevFd, MountError> {
-    let device = crate::mount::open_device(path, o.binding == Binding::Fuser)?;
-    match mount_directly(device.as_raw_fd(), path, o) {
-        Err(MountError::NotPermitted(_)) if !geteuid().is_root() => {
-            fusermount::mount(path, o).map_err(|error| MountError::Io { path: path.into(), error })
+pub(crate) fn mount(path: &Path, o: &MountOptions) -> Result<(DevFd, SyncCover), MountError> {
+    let open_device = || crate::mount::open_device(path, o.binding == Binding::Fuser);
+    let (target, options, flags) = (o.automount_link.as_deref().unwrap_or(path), kernel_options(o), kernel_flags(o));
+    let target = cstring(target.as_os_str().as_bytes()).map_err(|error| MountError::Io { path: path.into(), error })?;
+
+    let cover = if o.nosyncfs {
+        SyncCover::Waived
+    } else {
+        let device = open_device()?;
+        let data = format!("fd={},{options},blksize=4096", device.as_raw_fd());
+        let create = |source: &str| {
+            replace::create(&cstring(source.as_bytes())?, &cstring(fuseblk::FS_TYPE.as_bytes())?, flags, &cstring(data.as_bytes())?)
+        };
+        let attach =
+            |new: OwnedFd| replace::attach_at(&new, &target).map_err(|error| format!("the kernel does not attach the mount: {error}"));
+        match fuseblk::create(o, create).and_then(attach) {
+            Ok(()) => return Ok((device, SyncCover::Syncfs)),
+            Err(why) if o.syncfs => return Err(MountError::NoSyncfs(why)),
+            Err(why) => SyncCover::Close(why),
         }
-        result => result.map(|()| device),
+    };
+
+    let device = open_device()?;
+    let data = format!("fd={},{options}", device.as_raw_fd());
+    let call = || replace::mount(&cstring(o.fsname.as_bytes())?, &target, &cstring(FS_TYPE.as_bytes())?, flags, &cstring(data.as_bytes())?);
+    let Err(error) = call() else { return Ok((device, cover)) };
+    match error.raw_os_error() {
+        Some(libc::EPERM | libc::EACCES) if !geteuid().is_root() => {
+            fusermount::mount(path, o).map(|device| (device, cover)).map_err(|error| MountError::Io { path: path.into(), error })
+        }
+        Some(libc::EPERM | libc::EACCES) => Err(MountError::NotPermitted(path.into())),
+        Some(libc::EBUSY) => Err(MountError::Busy(path.into())),
+        Some(libc::ENODEV) => Err(MountError::NoDevice),
+        _ => Err(MountError::Io { path: path.into(), error }),
     }
 }
 
@@ -189,7 +219,7 @@ pub fn remount(o: &MountOptions) -> io::Result<()> {
     if rc == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Takes a mount out of the tree without waiting for its users.
+/// Takes a mount out of the tree without waiting for its users. An unused `fuseblk` mount syncs first, so its process must be running.
 pub fn detach(point: &Path) -> io::Result<()> {
     umount2(point, libc::MNT_DETACH)
 }
@@ -213,35 +243,11 @@ fn kernel_flags(o: &MountOptions) -> libc::c_ulong {
     flags
 }
 
-fn mount_directly(fd: RawFd, path: &Path, o: &MountOptions) -> Result<(), MountError> {
-    let flags = kernel_flags(o);
+fn kernel_options(o: &MountOptions) -> String {
     // SAFETY: these calls only read ids of this process.
     let (uid, gid) = unsafe { (libc::getuid(), libc::getgid()) };
-    let mut data = format!("fd={fd},rootmode={:o},user_id={uid},group_id={gid},allow_other", libc::S_IFDIR);
-    if o.default_permissions {
-        data.push_str(",default_permissions");
-    }
-    data.push_str(&o.selinux_for_kernel());
-    let device = fuseblk::device_for(o)?;
-    let (source, fs_type) = match &device {
-        Some(device) => {
-            data.push_str(",blksize=4096");
-            (&device.path, fuseblk::FS_TYPE)
-        }
-        None => (&o.fsname, FS_TYPE),
-    };
-    let call = || -> io::Result<()> {
-        let target = o.automount_link.as_deref().unwrap_or(path);
-        let (source, target) = (cstring(source.as_bytes())?, cstring(target.as_os_str().as_bytes())?);
-        let (kind, data) = (cstring(fs_type.as_bytes())?, cstring(data.as_bytes())?);
-        crate::replace::mount(&source, &target, &kind, flags, &data)
-    };
-    call().map_err(|error| match error.raw_os_error() {
-        Some(libc::EPERM | libc::EACCES) => MountError::NotPermitted(path.into()),
-        Some(libc::EBUSY) => MountError::Busy(path.into()),
-        Some(libc::ENODEV) => MountError::NoDevice,
-        _ => MountError::Io { path: path.into(), error },
-    })
+    let permissions = if o.default_permissions { ",default_permissions" } else { "" };
+    format!("rootmode={:o},user_id={uid},group_id={gid},allow_other{permissions}{}", libc::S_IFDIR, o.selinux_for_kernel())
 }
 
 pub(crate) fn umount2(path: &Path, flags: i32) -> io::Result<()> {
@@ -258,6 +264,18 @@ pub(crate) fn umount2(path: &Path, flags: i32) -> io::Result<()> {
 /// Unmounts in order; detaches when the mount is in use. The kernel first writes what it holds dirty, which the mount's own loop
 /// must still serve: never call this on the loop's thread.
 pub(crate) fn unmount(path: &Path) -> io::Result<Unmounted> {
+    // The unmount of a `fuseblk` mount waits for this process. See `own_threads`.
+    let unshared = || {
+        own_threads::unshare_descriptors();
+        unmount_or_detach(path)
+    };
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().name("fuse-umount".into()).spawn_scoped(scope, unshared)?;
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
+fn unmount_or_detach(path: &Path) -> io::Result<Unmounted> {
     match umount2(path, 0) {
         Ok(()) => Ok(Unmounted::Clean),
         Err(e) if e.raw_os_error() == Some(libc::EINVAL) => Ok(Unmounted::Absent),
@@ -270,7 +288,7 @@ pub(crate) fn unmount(path: &Path) -> io::Result<Unmounted> {
 }
 
 /// Ends the connection at once and takes the mount out of the tree; waits for nobody.
-pub(crate) fn abort(path: &Path) -> io::Result<()> {
+pub fn abort(path: &Path) -> io::Result<()> {
     umount2(path, libc::MNT_FORCE | libc::MNT_DETACH)
 }
 

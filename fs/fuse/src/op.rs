@@ -376,6 +376,6 @@ pub enum Op {
     Tmpfile(Tmpfile),
     /// A GETATTR that also asks for the birth time.
     Statx(Getattr),
-    /// sync(2) or syncfs(2), on a mount with the `syncfs` option.
+    /// sync(2) or syncfs(2), on a `fuseblk` mount.
     Syncfs,
 }

@@ -52,7 +52,7 @@ pub struct MountOptions {
     pub local_lock: bool,
     /// Each change of a directory is durable when it returns.
     pub dirsync: bool,
-    /// A process that has written to a file syncs it at `close`. It is set together with `dirsync`.
+    /// A process that has written to a file syncs it at `close`. As `dirsync`, except that a new file waits for that.
     pub syncclose: bool,
     /// The name of the directory of snapshots at the root, if the mount has one.
     pub snapdir: Option<String>,
@@ -70,8 +70,13 @@ pub struct MountOptions {
     /// Each write is durable when it returns. It implies `dirsync`.
     pub sync: bool,
     pub atime: bool,
-    /// Mount as `fuseblk`, so that sync(2) and syncfs(2) reach the filesystem.
+    /// Refuse to mount unless sync(2) reaches the filesystem, and let an unmount wait through an outage.
     pub syncfs: bool,
+    /// Do nothing for sync(2). Without either option, the mount chooses its [`crate::SyncCover`].
+    pub nosyncfs: bool,
+    /// The process that supervises this one.
+    #[serde(skip)]
+    pub supervisor: Option<u32>,
     /// Bytes of the largest WRITE and READ: 128 KiB to 1 MiB, whole pages.
     pub max_write: u32,
     /// Bytes the kernel reads ahead in its page cache.
@@ -123,6 +128,8 @@ impl Default for MountOptions {
             sync: false,
             atime: true,
             syncfs: false,
+            nosyncfs: false,
+            supervisor: None,
             max_write: MIB as u32,
             read_ahead: MIB as u32,
             max_background: 128,
@@ -207,12 +214,12 @@ fn set_flag(o: &mut MountOptions, key: &str) -> Result<(), String> {
         "noexec" => o.exec = false,
         "atime" => o.atime = true,
         "noatime" => o.atime = false,
-        "syncfs" => o.syncfs = true,
-        "nosyncfs" => o.syncfs = false,
+        "syncfs" => (o.syncfs, o.nosyncfs) = (true, false),
+        "nosyncfs" => (o.syncfs, o.nosyncfs) = (false, true),
         "allow_other" => o.allow_other = true,
         "default_permissions" => o.default_permissions = true,
         "dirsync" => o.dirsync = true,
-        "syncclose" => (o.syncclose, o.dirsync) = (true, true),
+        "syncclose" => o.syncclose = true,
         "write_behind" => o.write_behind = true,
         "nowrite_behind" => o.write_behind = false,
         "cache_rw" => o.cache_rw = true,

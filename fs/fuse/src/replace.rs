@@ -20,6 +20,7 @@ const FSCONFIG_SET_FLAG: c_long = 0;
 const FSCONFIG_SET_STRING: c_long = 1;
 const FSCONFIG_CMD_CREATE: c_long = 6;
 const MOVE_MOUNT_F_EMPTY_PATH: c_long = 0x4;
+const MOVE_MOUNT_T_SYMLINKS: c_long = 0x10;
 const MOVE_MOUNT_BENEATH: c_long = 0x200;
 const OPEN_TREE_CLONE: c_long = 1;
 /// FS_IMMUTABLE_FL of ioctl_iflags(2).
@@ -43,7 +44,7 @@ pub(crate) fn mount(source: &CStr, target: &CStr, fs_type: &CStr, flags: c_ulong
         // SAFETY: all four are strings ended by a zero byte that outlive the call.
         checked(unsafe { libc::mount(source.as_ptr(), target.as_ptr(), fs_type.as_ptr(), flags, data.as_ptr().cast()) }.into()).map(drop)
     };
-    if !mounted_at(point).is_ok_and(|there| there.as_ref().is_some_and(is_holdfast)) || statfs_errno(point) != libc::ENOTCONN {
+    if !has_dead_mount(point) {
         return mount_on_top();
     }
 
@@ -52,9 +53,25 @@ pub(crate) fn mount(source: &CStr, target: &CStr, fs_type: &CStr, flags: c_ulong
         Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) => return while_uncovered(point, mount_on_top),
         created => created?,
     };
-    match attach(&new, target, MOVE_MOUNT_BENEATH) {
+    take_place(&new, target)
+}
+
+/// The same for a mount from [`create`].
+pub(crate) fn attach_at(new: &OwnedFd, target: &CStr) -> io::Result<()> {
+    let is_taken = has_dead_mount(Path::new(OsStr::from_bytes(target.to_bytes())));
+    // The target on an automount point is a link in /proc.
+    if is_taken { take_place(new, target) } else { attach(new, target, MOVE_MOUNT_T_SYMLINKS) }
+}
+
+fn has_dead_mount(point: &Path) -> bool {
+    mounted_at(point).is_ok_and(|there| there.as_ref().is_some_and(is_holdfast)) && statfs_errno(point) == libc::ENOTCONN
+}
+
+fn take_place(new: &OwnedFd, target: &CStr) -> io::Result<()> {
+    let point = Path::new(OsStr::from_bytes(target.to_bytes()));
+    match attach(new, target, MOVE_MOUNT_BENEATH) {
         Ok(()) => detach(point)?,
-        Err(_) => while_uncovered(point, || attach(&new, target, 0))?,
+        Err(_) => while_uncovered(point, || attach(new, target, 0))?,
     }
     tracing::warn!(mountpoint = %point.display(), "replaced a mount whose daemon had died");
     Ok(())
@@ -72,7 +89,7 @@ unsafe fn descriptor(result: c_long) -> io::Result<OwnedFd> {
 }
 
 /// A mount that is not attached anywhere.
-fn create(source: &CStr, fs_type: &CStr, flags: c_ulong, data: &CStr) -> io::Result<OwnedFd> {
+pub(crate) fn create(source: &CStr, fs_type: &CStr, flags: c_ulong, data: &CStr) -> io::Result<OwnedFd> {
     // SAFETY: the call reads one string, and returns a new descriptor.
     let context = unsafe { descriptor(libc::syscall(libc::SYS_fsopen, fs_type.as_ptr(), FSOPEN_CLOEXEC)) }?;
     let configure = |command: c_long, key: Option<&CStr>, value: Option<&CStr>| {

@@ -68,7 +68,8 @@ impl Commits {
     /// While space is short, changes are synchronous so that their callers get ENOSPC. Not to be called under an inode's lock.
     /// During a stall, a change could not be committed. Those that add nothing are then queued again.
     pub(crate) fn is_queueing(&self, s: &Session) -> bool {
-        !self.tables.config.dirsync && s.meta.delegations().may_queue && (s.stall.is_active() || !self.writer.is_tight())
+        let config = &self.tables.config;
+        !config.dirsync && s.meta.delegations().may_queue && if s.stall.is_active() { !config.syncclose } else { !self.writer.is_tight() }
     }
 
     /// Gives the file's dirty data its place in the queue. Unlike a change, this is allowed during a recall.

@@ -169,6 +169,10 @@ impl Unheard {
         self.files.values_mut().map(ErrorLog::drain).fold(Ok(()), Result::and)
     }
 
+    pub fn undrained(&self) -> Result<()> {
+        self.files.values().try_for_each(ErrorLog::undrained)
+    }
+
     /// Reports the first of the losses, and counts only those of the user `uid` as reported.
     pub fn drain_for(&mut self, uid: u32) -> Result<()> {
         let report = |errors: &mut ErrorLog| if errors.owner == Some(uid) { errors.drain() } else { errors.undrained() };

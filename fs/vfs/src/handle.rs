@@ -52,6 +52,8 @@ pub struct Handle {
     has_skipped: AtomicBool,
     habit: Mutex<Habit>,
     pub writers: Writers,
+    /// Those that have created, resized or copied into the file. Only a mount whose closes commit notes them.
+    pub changers: Writers,
     /// Fair. It keeps the parts of a direct append in order, which the kernel can send together.
     pub append_turn: tokio::sync::Mutex<()>,
     /// Fair. It keeps the writes of a direct stream in order while they are gathered.
@@ -115,6 +117,7 @@ impl Handle {
             has_skipped: AtomicBool::new(false),
             habit: Mutex::default(),
             writers: Writers::default(),
+            changers: Writers::default(),
             append_turn: Default::default(),
             gather_turn: Default::default(),
             traffic: Default::default(),

@@ -47,6 +47,7 @@ pub use metrics::Metrics;
 pub use types::*;
 pub use vfs::Vfs;
 pub use vfs::behind::BehindMount;
+pub use vfs::durability::DurableChange;
 pub use vfs::flat::FlatView;
 pub use vfs::group::MountGroup;
 pub use vfs::restart::Legacy;

@@ -114,6 +114,12 @@ impl Losses {
         told
     }
 
+    /// What [`Self::unheard_before`] would report.
+    pub(crate) fn unheard(&self) -> Result<()> {
+        let forgotten = self.tables.unheard.lock().undrained();
+        forgotten.and_then(|()| self.tables.inodes.iter().try_for_each(|inode| inode.state.lock().errors.undrained()))
+    }
+
     /// Records that written data is lost; what one eviction takes counts once.
     pub(crate) fn record_error(&self, s: &Session, inode: &Inode, e: Error) {
         self.record_loss(s, inode, e, |_| Vec::new());

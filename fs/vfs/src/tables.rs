@@ -71,6 +71,10 @@ pub(crate) struct Tables {
     pub keeps_versions: AtomicBool,
     /// A delegation has said that the bucket has quotas for users or groups. They may have been removed since.
     pub has_met_owner_quotas: AtomicBool,
+    /// The kernel passes no sync(2) to this mount.
+    pub misses_syncs: AtomicBool,
+    /// The kernel's NFS server has changed something.
+    pub has_nfs_server: AtomicBool,
     /// The number of handles for writing that have been released.
     pub released_writers: AtomicU64,
     /// After an unmount, the mount may still have dirty data.
@@ -119,6 +123,8 @@ impl Tables {
             is_shut_down: AtomicBool::new(false),
             keeps_versions: AtomicBool::new(false),
             has_met_owner_quotas: AtomicBool::new(false),
+            misses_syncs: AtomicBool::new(false),
+            has_nfs_server: AtomicBool::new(false),
             released_writers: AtomicU64::new(0),
             is_mounted: AtomicBool::new(true),
             peers,

@@ -4,6 +4,7 @@
 
 mod access_times;
 pub(crate) mod behind;
+pub(crate) mod durability;
 mod events;
 pub(crate) mod flat;
 mod forwarded;

@@ -296,7 +296,8 @@ def test_a_second_driver_uses_the_cluster_from_outside(k8s):
     enter(k8s, blocks(PAGE, "Use an existing bucket", "sh"))
     start(k8s, claim("other", storage_class="other"), pod("other", "other"), pod("static", "home"))
     assert [each["code"] for each in ask(k8s, "fs list") if each["name"].startswith("other-")] == ["1+1"]
-    assert "/home on /v type fuse.holdfast" in shell(k8s, "static", "mount") and list((k8s.work / "cache").glob("*/*"))
+    assert re.search(r"/home on /v type fuse(blk)?\.holdfast", shell(k8s, "static", "mount"))
+    assert list((k8s.work / "cache").glob("*/*"))
     token = shell(k8s, "holdfast-0", "holdfast cluster token create rotated --client --bucket home")
     k8s.kubectl("patch", "secret/home-token", "-p", json.dumps({"stringData": {"token": token}}))
     shell(k8s, "holdfast-0", "holdfast cluster token revoke home")

@@ -33,7 +33,7 @@ def rig(work):
 
 
 @pytest.mark.parametrize(("kind", "fault", "flags"), [
-    ("local", "crash", []), full("remote", "crash", []), full("local", "crash", ["-o", "syncfs"]),
+    ("local", "crash", []), full("remote", "crash", []), full("local", "crash", ["-o", "nosyncfs"]),
     ("remote", "evict", ["--on-loss", "stop"]),
 ])
 def test_a_mount_stops_with_its_loss_until_it_is_mounted_afresh(rig, kind, fault, flags):

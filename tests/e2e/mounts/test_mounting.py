@@ -11,7 +11,7 @@ import pytest
 
 from cluster import HOLDFAST, Cluster, run, wait_for
 from support import mounting
-from support.mounting import add_mount, directory
+from support.mounting import FS_TYPE, add_mount, directory, start_as_ordinary_user
 from support.workloads import several_mounts
 
 sandbox = mounting.sandbox
@@ -135,34 +135,22 @@ def test_a_flat_directory_lists_across_pages(shared):
 
 def test_fstab_mount_and_remount(sandbox):
     sh, work = sandbox.start().sh, sandbox.work
-    sh('mkdir sbin a b; ln -s "$HF" sbin/mount.holdfast; ln -s "$HF" sbin/mount.fuse.holdfast; mount --bind sbin /sbin')
+    sh('mkdir sbin a b; for t in "" fuse. fuseblk.; do ln -s "$HF" sbin/mount.${t}holdfast; done; mount --bind sbin /sbin')
     Path(work, "fstab").write_text(f"{work}/data {work}/a holdfast defaults,noatime,bucket=home,nofail 0 0\n")
     silent = sh(f"mount -aT fstab; mount -aT fstab; mount -t fuse.holdfast label b -o ro,nosuid,data={work}/data")
     assert silent.stdout + silent.stderr == ""
     shown = sh('for m in a b; do findmnt -rno SOURCE,FSTYPE,VFS-OPTIONS "$PWD/$m"; done').stdout.splitlines()
-    assert shown == [f"{work}/data fuse.holdfast rw,noatime", "label fuse.holdfast ro,nosuid,relatime"]
+    assert shown == [f"{work}/data {FS_TYPE} rw,noatime", f"label {FS_TYPE} ro,nosuid,relatime"]
     assert sh('mount -o remount,rw b; echo one > b/f; "$HF" admin sync b; cat a/f').stdout == "one\n"
     assert "Read-only" in sh("echo two > a/f; mount -o remount,ro a; touch a/f", check=False).stderr
     sandbox.kill()
     sandbox.start()
     assert sh("umount -l b; mount -T fstab $PWD/a; cat a/f").stdout == "two\n"
     assert sh("mount -t holdfast data b -o nonsense", check=False).returncode == 1
-    for command in ["mount -t holdfast data b -o bucket=absent", "mount -o remount,syncfs a"]:
+    for command in ["mount -t holdfast data b -o bucket=absent", "mount -o remount,dirsync a"]:
         assert sh(command, check=False).returncode == 32
     assert sh("mount -st holdfast data b -o nonsense; cat b/f").stdout == "two\n"
     assert "mount namespace" in run(HOLDFAST, "mount", sandbox.data, f"{work}/b", check=False).stderr
-
-
-def start_as_ordinary_user(sandbox):
-    # Machines without udev lack the usual mode of /dev/fuse, and the checkout may be closed to other users.
-    device = os.stat("/dev/fuse").st_rdev
-    sandbox.sh(f"mkdir dev; mount -t tmpfs none dev; mknod -m 666 dev/fuse c {os.major(device)} {os.minor(device)}")
-    sandbox.sh('mount --bind dev/fuse /dev/fuse; touch holdfast; mount --bind "$HF" holdfast; chown 65534 .')
-    sandbox.prefix += ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"]
-    sandbox.binary, sandbox.options = f"{sandbox.work}/holdfast", ["--mount", f"{sandbox.work}/a"]
-    sandbox.dirs = [f"{sandbox.work}/da,ta"]
-    sandbox.sh("mkdir a b da,ta")
-    return sandbox.start().sh
 
 
 @pytest.mark.full

@@ -3,14 +3,14 @@ import os
 import re
 import signal
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
-from cluster import HOLDFAST, REPO, run, wait_for
-from support.mounting import LINUX, sandbox  # noqa: F401
+from cluster import HOLDFAST, REPO, Cluster, run, suspend, wait_for
+from support.mounting import EXEC_IN_NAMESPACE, needs_syncfs, sandbox  # noqa: F401
 
-needs_syncfs = pytest.mark.skipif(LINUX < (6, 18), reason="-o syncfs needs Linux 6.18")
 INSTALL_HELPER = """mkdir -p sbin a b /run/mount; ln -s "$HF" sbin/umount.fuse.holdfast
     mount --bind sbin /sbin; mount -t tmpfs run /run/mount"""
 
@@ -60,12 +60,58 @@ def test_a_signal_releases_umount_and_the_data_is_still_written(lab):
 
 
 @pytest.mark.root
+@needs_syncfs
+def test_in_an_outage_a_lazy_umount_ends_and_the_data_is_still_written(lab):
+    node, x = cut_off_and_write(lab)
+    run("umount", "--lazy", "--no-canonicalize", x.mnt, timeout=100)
+    x.rejoin()
+    assert x.process.wait(120) == 0
+    assert node.s3().get_object(Bucket="shared", Key="f")["Body"].read() == b"closed"
+
+
+@pytest.mark.root
+@needs_syncfs
+def test_in_an_outage_a_second_interrupt_ends_the_mount(lab):
+    _, x = cut_off_and_write(lab, "-o", "syncfs")
+    x.process.send_signal(signal.SIGINT)
+    wait_for("the first interrupt", lambda: "stopping" in x.output)
+    x.process.send_signal(signal.SIGINT)
+    assert x.process.wait(50) == 1 and f" {x.mnt} " not in Path("/proc/mounts").read_text()
+
+
+@pytest.mark.root
+@needs_syncfs
+@pytest.mark.parametrize("flags", [[], ["--supervise"]])
+def test_the_last_process_of_a_mount_namespace_can_be_killed(work, flags):
+    """As when a container is killed, or a shutdown has run out of patience. The process's own exit unmounts."""
+    c = Cluster(work, osds=1, s3=False, options=flags)
+    command = [sys.executable, "-Sc", EXEC_IN_NAMESPACE, *c.command()]
+    c.command = lambda: command
+    supervisor, server = c.start().process.pid, c.status()["pid"]
+    [line] = [line for line in Path(f"/proc/{server}/mountinfo").read_text().splitlines() if f" {c.mnt} " in line]
+    assert " fuseblk.holdfast " in line
+    major, minor = map(int, line.split()[2].split(":"))
+
+    try:
+        if flags:
+            # The supervisor has to be the last.
+            suspend(supervisor)
+            os.kill(server, signal.SIGKILL)
+            wait_for("the child's exit", lambda: "State:\tZ" in Path(f"/proc/{server}/status").read_text())
+        c.process.kill()
+        assert c.process.wait(60) == -signal.SIGKILL
+    finally:
+        if c.process.poll() is None:
+            run("unshare", "--mount", "sh", "-c", f"mount -t fusectl none {c.mnt} && echo > {c.mnt}/{major << 20 | minor}/abort")
+
+
+@pytest.mark.root
 @pytest.mark.parametrize("umount", ['umount "$PWD/a"', "umount a", 'umount -c "$PWD/a"'])
 def test_the_umount_helper_makes_a_plain_mount_durable(sandbox, umount):  # noqa: F811
     sh = sandbox.sh
     sh(INSTALL_HELPER)
     # With another frontend, the process does not stop after the unmount.
-    sandbox.options = ["--mount", f"{sandbox.work}/a", "--s3", "127.0.0.1:0"]
+    sandbox.options = ["--mount", f"{sandbox.work}/a", "--s3", "127.0.0.1:0", "-o", "nosyncfs"]
     pid = sandbox.start().process.pid
     silent = sh(f"mount --bind a b; umount b; for n in 1 2 3 4 5; do echo $n > a/$n; done; {umount}; kill -9 {pid}")
     assert silent.stdout + silent.stderr == ""

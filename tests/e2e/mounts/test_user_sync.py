@@ -43,7 +43,7 @@ def test_what_a_user_has_synced_survives_a_crash(rig, kind):
 
 
 @pytest.mark.parametrize(("kind", "fault", "flags"), [
-    ("local", "crash", []), full("local", "crash", ["-o", "syncfs"]), full("remote", "evict", []),
+    ("local", "crash", []), full("local", "crash", ["-o", "nosyncfs"]), full("remote", "evict", []),
 ])
 def test_a_user_hears_of_every_loss_and_clears_only_its_own(rig, kind, fault, flags):
     program = rig.serve(kind, "--on-loss", "continue", *flags).program().do(open_file(ALICE))

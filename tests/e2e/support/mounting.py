@@ -12,19 +12,22 @@ import pytest
 
 from cluster import HOLDFAST, Cluster, run
 
-# Holds a new mount namespace. It drops its copies of other tests' mounts at once, because they would keep those filesystems alive.
-NAMESPACE = """
-import ctypes, sys
+# Makes a mount namespace. It drops its copies of other tests' mounts at once, because they would keep those filesystems alive.
+UNSHARE = """
+import ctypes, os, sys
 libc = ctypes.CDLL(None)
 CLONE_NEWNS, MS_REC_PRIVATE, MNT_DETACH = 0x20000, 0x44000, 2
 assert libc.unshare(CLONE_NEWNS) == 0 and libc.mount(None, b"/", None, MS_REC_PRIVATE, None) == 0
 for line in reversed(open("/proc/self/mounts", "rb").readlines()):
     if b"holdfast-test." in line or b".holdfast " in line:
         libc.umount2(line.split()[1], MNT_DETACH)
-print(flush=True)
-sys.stdin.read()
 """
+NAMESPACE = UNSHARE + "print(flush=True); sys.stdin.read()"
+EXEC_IN_NAMESPACE = UNSHARE + "os.execvp(sys.argv[1], sys.argv[1:])"
 LINUX = tuple(int(n) for n in re.findall(r"\d+", os.uname().release)[:2])
+# The type of a mount by root.
+FS_TYPE = "fuseblk.holdfast" if LINUX >= (6, 18) else "fuse.holdfast"
+needs_syncfs = pytest.mark.skipif(LINUX < (6, 18), reason="sync reaches a mount from Linux 6.18")
 
 
 def directory(*names):
@@ -65,6 +68,18 @@ def sandbox(work):
         box = Sandbox(work, holder)
         yield box
         box.destroy()
+
+
+def start_as_ordinary_user(sandbox, *options):
+    # Machines without udev lack the usual mode of /dev/fuse, and the checkout may be closed to other users.
+    device = os.stat("/dev/fuse").st_rdev
+    sandbox.sh(f"mkdir dev; mount -t tmpfs none dev; mknod -m 666 dev/fuse c {os.major(device)} {os.minor(device)}")
+    sandbox.sh('mount --bind dev/fuse /dev/fuse; touch holdfast; mount --bind "$HF" holdfast; chown 65534 .')
+    sandbox.prefix += ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"]
+    sandbox.binary, sandbox.options = f"{sandbox.work}/holdfast", ["--mount", f"{sandbox.work}/a", *options]
+    sandbox.dirs = [f"{sandbox.work}/da,ta"]
+    sandbox.sh("mkdir a b da,ta")
+    return sandbox.start().sh
 
 
 @contextlib.contextmanager

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 #[derive(Subcommand)]
 pub enum Admin {
-    /// Wait until everything written to a mount is on stable storage. Unlike `sync -f`, this works without `-o syncfs`
+    /// Wait until everything written to a mount is on stable storage. Unlike `sync -f`, this covers open files on every mount
     #[command(after_help = "Example:\n  holdfast admin sync ./mnt")]
     Sync {
         /// The mount point, or any path on the mount

@@ -45,7 +45,7 @@ pub struct Up {
     #[arg(long, value_name = "COUNT", env = "HOLDFAST_CREATE_BUCKET_NODES", hide_env_values = true, requires = "listen")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     pub create_bucket_nodes: Option<u16>,
-    /// Mount options, as for mount(8): syncfs (makes `sync -f` durable), ro, noexec, nodev, nosuid, binding=dev|fuser, …
+    /// Mount options, as for mount(8): ro, syncclose, noexec, nodev, nosuid, binding=dev|fuser, …
     #[arg(short = 'o', long = "options", value_name = "OPTIONS", requires = "mount")]
     pub options: Vec<String>,
     /// Serve S3 over HTTP, or over HTTPS with --tls-cert. A port alone (9000 or :9000) listens on 127.0.0.1; use 0.0.0.0:9000 for all interfaces

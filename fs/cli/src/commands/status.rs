@@ -31,7 +31,9 @@ fn table(json: &Value, all: bool) -> anyhow::Result<String> {
     let mut lines = vec![("health", text(&json["health"]))];
     lines.extend(cause_lines(&status, all));
     lines.extend(dropped_writes(s).chain(awaiting_space(s)).map(|warning| ("warning", warning)));
+    lines.extend(unsafe_exports(s).map(|warning| ("warning", warning)));
     lines.extend(if is_remote_mount { mount_lines(&status) } else { cluster_lines(&status) });
+    lines.extend(sync_lines(s).map(|line| ("sync", line)));
     lines.extend(class_line(&s["classes"]).map(|line| ("classes", line)));
     lines.push(("release", release(s)));
     lines.extend(restarts(&s["supervisor"]).map(|line| ("restarts", line)));
@@ -278,6 +280,20 @@ fn lost_paths(entry: &Value) -> Option<String> {
 fn awaiting_space(status: &Value) -> impl Iterator<Item = String> {
     items(&status["awaiting_space"])
         .map(|entry| format!("{} keeps {} of accepted writes until there is space for them", text(&entry["mount"]), size(&entry["bytes"])))
+}
+
+fn unsafe_exports(status: &Value) -> impl Iterator<Item = String> {
+    let advice = "whose clients would not learn of lost writes; mount it with `--on-loss stop`";
+    items(&status["unsafe_exports"]).map(move |mount| format!("{} is exported by the kernel's NFS server, {advice}", text(mount)))
+}
+
+/// One line if all mounts agree.
+fn sync_lines(status: &Value) -> impl Iterator<Item = String> {
+    let mounts = &status["mount_syncs"];
+    let agree = items(mounts).all(|mount| mount["text"] == mounts[0]["text"]);
+    let line =
+        move |mount: &Value| if agree { text(&mount["text"]) } else { format!("{}: {}", text(&mount["mount"]), text(&mount["text"])) };
+    items(mounts).take(if agree { 1 } else { usize::MAX }).map(line)
 }
 
 fn store_line(store: &Value) -> Option<String> {

@@ -22,8 +22,10 @@ pub async fn run(path: &Path) -> anyhow::Result<()> {
     };
 
     let directory = File::open(mount).with_context(|| format!("cannot open {}", mount.display()))?;
-    push_kernel_pages(&directory).with_context(|| format!("syncfs {}", mount.display()))?;
-    client.sync(name).await
+    // The process says more about a loss than the kernel does, so the kernel's call must leave it unreported.
+    let _ = ask(&directory, XATTR_SYNC_BEGIN);
+    let pushed = push_kernel_pages(&directory).with_context(|| format!("syncfs {}", mount.display()));
+    client.sync(name).await.and(pushed)
 }
 
 /// `None` if the mount does not offer this. `fs/fuse/src/vfs/user_sync.rs` describes the protocol.

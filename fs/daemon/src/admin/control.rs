@@ -99,6 +99,8 @@ pub fn process_status(cluster: u128, memory: u64, mounts: &[Mount]) -> Value {
         "mounts": mounts.iter().map(|mount| mount.point.display().to_string()).collect::<Vec<_>>(),
         "mount_views": mounts.iter().map(|mount| json!(mount.view)).collect::<Value>(),
         "mount": mounts.first().map(Mount::status),
+        "mount_syncs": mounts.iter().map(Mount::sync_status).collect::<Value>(),
+        "unsafe_exports": mounts.iter().filter_map(Mount::unsafe_export).collect::<Value>(),
         "dropped_writes": mounts.iter().filter_map(Mount::dropped_writes).collect::<Value>(),
         "awaiting_space": mounts.iter().filter_map(Mount::awaiting_space).collect::<Value>(),
         "unsynced_bytes": mounts.iter().map(|mount| mount.vfs.unsynced_bytes()).sum::<u64>(),

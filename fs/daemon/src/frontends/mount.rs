@@ -14,8 +14,8 @@ use crate::supervision::SharedMemory;
 use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
 use holdfast_fs_fuse::{
-    Binding, Filesystem, FlatAdapter, LoopError, MountOptions, Mounted, OnLoss, Pauser, Place, RunError, Unmounted, Unmounter, VfsAdapter,
-    WindDown,
+    Binding, Filesystem, FlatAdapter, LoopError, MountOptions, Mounted, OnLoss, Pauser, Place, RunError, SyncCover, Unmounted, Unmounter,
+    VfsAdapter, WindDown,
 };
 use holdfast_fs_node::Client;
 use holdfast_fs_vfs::ledger::Ledger;
@@ -120,6 +120,7 @@ pub struct Mount {
     pub vfs: Arc<Vfs>,
     binding: &'static str,
     transport: &'static str,
+    sync_cover: SyncCover,
     runtime: Handle,
     /// Weak, because the mount must end with its server.
     unmounter: Weak<Unmounter>,
@@ -148,7 +149,7 @@ impl Mount {
     }
 
     pub fn startup_report(&self) -> Vec<String> {
-        let mut lines = vec![format!("mount: {}", self.point.display())];
+        let mut lines = vec![format!("mount: {}", self.point.display()), format!("sync: {}", self.describe_sync().1)];
         if self.vfs.bucket().shape == Shape::Flat {
             lines.push(format!("read-only: {} is a flat bucket; an object `a` is hidden if other keys start with `a/`", self.bucket));
             lines.push(format!(
@@ -162,6 +163,27 @@ impl Mount {
 
     pub fn status(&self) -> Value {
         json!({ "point": self.point, "binding": self.binding, "transport": self.transport })
+    }
+
+    /// How the mount keeps the promise of sync(2): a word for programs, and a sentence.
+    fn describe_sync(&self) -> (&'static str, String) {
+        match &self.sync_cover {
+            SyncCover::Syncfs => ("syncfs", "covers all files".into()),
+            SyncCover::Close(why) => {
+                ("close", format!("does not reach this mount ({why}), so close and rename commit; open files need fsync"))
+            }
+            SyncCover::Waived => ("none", "covers nothing, because of -o nosyncfs".into()),
+        }
+    }
+
+    pub fn sync_status(&self) -> Value {
+        let (by, text) = self.describe_sync();
+        json!({ "mount": self.point.display().to_string(), "by": by, "text": text })
+    }
+
+    /// The mount point, if the kernel's NFS server uses this mount although it continues after a loss.
+    pub fn unsafe_export(&self) -> Option<Value> {
+        self.vfs.hides_losses_from_nfs().then(|| self.point.display().to_string().into())
     }
 
     /// How often this mount has discarded data after `write` had accepted it. `None` if it never has.
@@ -334,7 +356,8 @@ impl Server {
         let (filesystem, wind_down) = opened.filesystem(&backend, None).await?;
         let helpers = backend.helpers.first(opened.plan.options.helper_threads()).await?;
         // This thread may already serve other mounts.
-        let (wanted, supervisor) = (opened.plan.options.clone(), backend.supervisor.clone());
+        let supervisor = backend.supervisor.clone();
+        let wanted = MountOptions { supervisor: supervisor.as_ref().map(|link| link.history.pid), ..opened.plan.options.clone() };
         let mounting = tokio::task::spawn_blocking(move || {
             // As late as possible, because without root, programs see the directory below the mount in between.
             if let Some((replaced, supervisor)) = replaced.zip(supervisor) {
@@ -362,6 +385,11 @@ impl Server {
             Binding::Fuser => "fuser",
         };
 
+        let sync_cover = mounted.sync_cover().clone();
+        if matches!(sync_cover, SyncCover::Close(_)) {
+            vfs.commit_at_close();
+        }
+
         let code_updates = code::keep_current(vfs.clone(), cluster.clone());
         let (canonical_point, transport) = (mounted.path().into(), mounted.transport());
 
@@ -384,6 +412,7 @@ impl Server {
             vfs,
             binding,
             transport,
+            sync_cover,
             runtime,
             unmounter: Arc::downgrade(&unmounter),
             pauser,

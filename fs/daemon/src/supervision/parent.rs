@@ -32,6 +32,7 @@ const STEADY: Duration = Duration::from_secs(10);
 /// `timeout` limits the time without a child that serves. `announce` gets sd_notify(3) states. The process must have one thread.
 pub fn supervise(timeout: Duration, announce: impl FnMut(&str)) -> anyhow::Result<i32> {
     let (pid, signals) = (std::process::id(), Signals::take()?);
+    holdfast_fs_fuse::hold_mount_namespace().context("cannot open the mount namespace in /proc")?;
     let (socket, listener) = request::listen(pid).context("cannot create the supervisor's socket")?;
     let history = History { pid, socket, ..History::default() };
     let (mounts, request, lingering) = Default::default();

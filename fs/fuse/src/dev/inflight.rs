@@ -438,7 +438,7 @@ impl InFlight {
 }
 
 /// Gives back the handle and the lookups in a reply that the kernel will not see.
-fn discard(fs: &dyn Filesystem, unique: u64, footprint: &Footprint, reply: &Reply) {
+pub(crate) fn discard(fs: &dyn Filesystem, unique: u64, footprint: &Footprint, reply: &Reply) {
     if footprint.is_change() {
         footprint.targets().for_each(|(node, name)| fs.changed_unreported(*node, name.clone()));
     }

@@ -23,6 +23,7 @@ mod tests;
 mod watchdog;
 
 pub(crate) use fd::DevFd;
+pub(crate) use inflight::discard;
 pub(crate) use init::{Agreed, InitError, negotiate};
 pub use pause::Pauser;
 pub(crate) use pause::Restart;

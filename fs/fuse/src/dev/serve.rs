@@ -12,7 +12,7 @@ use super::relay::{HOME, Relay};
 use super::watchdog;
 use crate::decode::{Body, DecodeError, Request};
 use crate::encode::Frame;
-use crate::filesystem::{Answer, Context, Filesystem};
+use crate::filesystem::{Answer, Context, Filesystem, WriteProgress};
 use crate::op::Op;
 use crate::reply::Reply;
 use holdfast_objstore_base::exec::{self, InHand, Policy};
@@ -58,6 +58,8 @@ pub(crate) struct Loop {
     /// See [`crate::writebacks::slots`].
     pub slots: usize,
     pub colocate: bool,
+    /// An unmount waits for its sync also while that makes no progress.
+    pub awaits_outage: bool,
     /// The mount point, if the mount is for containers.
     pub host_point: Option<std::path::PathBuf>,
     pub restart: Restart,
@@ -93,7 +95,7 @@ impl Drop for DestroyReply<'_> {
 impl Loop {
     /// Serves until the mount is over. Must run inside a tokio runtime with I/O enabled.
     pub async fn run(self, helpers: &[Handle]) -> Result<(), LoopError> {
-        let Loop { fd, filesystem, max_write, slots, colocate, restart, host_point } = self;
+        let Loop { fd, filesystem, max_write, slots, colocate, awaits_outage, restart, host_point } = self;
         let relay = Relay::new(fd, helpers).map_err(LoopError::Watch)?;
         let requests = InFlight::new(relay, max_write, slots, filesystem.metrics());
         restart.pauser.attach(&requests);
@@ -123,12 +125,21 @@ impl Loop {
             Some(_) = helping.join_next() => Err(LoopError::Watch(io::Error::other("a serving thread has ended"))),
         };
         let result = match served {
-            Ok(Mount::Unmounting(context)) => s.unmount(context, &signal).await,
+            Ok(Mount::Unmounting(context)) => s.unmount(context, awaits_outage, &signal).await,
             ended => ended.map(drop),
         };
         requests.relay.close();
         futures::future::join(s.finish(), async { while helping.join_next().await.is_some() {} }).await;
         result
+    }
+}
+
+async fn stalled(progress: WriteProgress) {
+    let (mut before, mut idle) = (progress(), Duration::ZERO);
+    while idle < watchdog::STALLED {
+        tokio::time::sleep(watchdog::INTERVAL).await;
+        let now = progress();
+        idle = if std::mem::replace(&mut before, now) == now { idle + watchdog::INTERVAL } else { Duration::ZERO };
     }
 }
 
@@ -175,24 +186,31 @@ impl<'a> Serving<'a> {
     }
 
     /// Makes everything durable before umount(2) returns. The kernel sends no SYNCFS for an unmount, and DESTROY only to `fuseblk`.
-    /// A signal releases the caller early, and the sync continues.
-    async fn unmount(&mut self, context: Context, signal: &Signal) -> Result<(), LoopError> {
+    /// A signal or a stall releases the caller early, and the sync continues.
+    async fn unmount(&mut self, context: Context, awaits_outage: bool, signal: &Signal) -> Result<(), LoopError> {
         let _not_idle = self.requests.replying();
         let (reply, filesystem) = (DestroyReply(self.fd, context.unique), self.filesystem);
         self.handle_batch();
-        let mut sync = match filesystem.handle(context, Op::Syncfs) {
+        let mut sync = match filesystem.handle(Context { pid: 0, ..context }, Op::Syncfs) {
             Answer::Ready(synced) => Box::pin(std::future::ready(synced)),
             Answer::Later(sync) => sync,
         };
         let synced = tokio::select! {
-            synced = &mut sync => synced,
-            _ = self.serve(signal) => {
-                drop(reply);
-                sync.await
+            synced = &mut sync => Some(synced),
+            _ = self.serve(signal) => None,
+            () = stalled(filesystem.write_progress()), if !awaits_outage => {
+                tracing::warn!("the unmount returns before all data is durable; this process goes on writing it");
+                None
             }
         };
+        drop(reply);
+        let synced = if let Some(synced) = synced { synced } else { sync.await };
+
         match synced {
-            Reply::Err(errno) if errno != libc::ENOSYS => Err(LoopError::Sync(io::Error::from_raw_os_error(errno))),
+            // A mount that has stopped has reported its loss, and has nothing to write.
+            Reply::Err(errno) if !matches!(errno, libc::ENOSYS | libc::ENOTCONN) => {
+                Err(LoopError::Sync(io::Error::from_raw_os_error(errno)))
+            }
             _ => Ok(()),
         }
     }

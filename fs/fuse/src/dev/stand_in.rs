@@ -63,7 +63,7 @@ fn hold(fd: &DevFd, max_write: u32, stopped: &mpsc::Receiver<()>) -> Option<Vec<
 fn release_killed_caller(fd: &DevFd, got: &Got) -> bool {
     let Got::Request(Ok(Request { context, body: Body::Op(op, _) })) = got else { return true };
     let effect = Footprint::of(op).effect;
-    if effect == Effect::Writeback || !watchdog::is_caller_ending(context.pid, effect) {
+    if effect == Effect::Writeback || !watchdog::is_caller_ending(context.pid, effect == Effect::Close) {
         return true;
     }
     fd.send(&Frame::error(context.unique, libc::EINTR));

@@ -88,6 +88,7 @@ fn against(fs: Arc<Keeper>, kernel: impl FnOnce(&DevFd) + Send + 'static) {
         max_write: 128 << 10,
         slots: 128,
         colocate: false,
+        awaits_outage: false,
         restart: Default::default(),
         host_point: None,
     };
@@ -167,6 +168,7 @@ fn large_writes_go_round_the_threads_and_other_requests_return_to_the_data_threa
         max_write: 128 << 10,
         slots: 128,
         colocate: false,
+        awaits_outage: false,
         restart: Default::default(),
         host_point: None,
     };
@@ -195,6 +197,7 @@ fn an_end_of_the_device_ends_the_loop_with_an_error() {
         max_write: 128 << 10,
         slots: 128,
         colocate: false,
+        awaits_outage: false,
         restart: Default::default(),
         host_point: None,
     };

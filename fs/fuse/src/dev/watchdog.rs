@@ -2,10 +2,10 @@
 //!
 //! FUSE_INTERRUPT comes once per request, for the first signal, and does not name it. The watchdog therefore asks /proc.
 //! A signal that the program handles has no effect here, so an outage never gives it an error.
-//! The thread also applies the filesystem's [`RequestTimeout`].
+//! The thread also applies [`Filesystem::request_timeout`].
 
 use super::inflight::InFlight;
-use crate::filesystem::{Filesystem, RequestTimeout};
+use crate::filesystem::{Filesystem, WriteProgress};
 use crate::footprint::Effect;
 use holdfast_objstore_base::real::parse_mounts;
 use std::io;
@@ -19,18 +19,29 @@ const HOST_LOOKS: u32 = 20;
 /// While the cluster answers, the call usually waits for the lease of a dead client, and succeeds afterwards. It then gets two minutes.
 const HOST_LOOKS_MAX: u32 = 24 * HOST_LOOKS;
 
+/// A program that exits or unmounts cannot be killed. It waits for its data only until nothing has been stored for this long.
+pub(super) const STALLED: Duration = Duration::from_secs(5);
+
 /// The thread ends after `requests` is dropped.
 pub(super) fn spawn(requests: &Arc<InFlight>, filesystem: &Arc<dyn Filesystem>, host_point: Option<PathBuf>) -> io::Result<()> {
     let requests = Arc::downgrade(requests);
-    let timeout = filesystem.request_timeout();
+    let (timeout, progress) = (filesystem.request_timeout(), filesystem.write_progress());
+    let exit_patience = if filesystem.commits_at_close() { STALLED } else { Duration::ZERO };
     let filesystem = Arc::downgrade(filesystem);
     std::thread::Builder::new()
         .name("fuse-watchdog".into())
-        .spawn(move || watch(&requests, &filesystem, timeout.as_ref(), host_point.as_deref()))
+        .spawn(move || watch(&requests, &filesystem, &Limits { timeout, exit_patience, progress }, host_point.as_deref()))
         .map(drop)
 }
 
-fn watch(requests: &Weak<InFlight>, filesystem: &Weak<dyn Filesystem>, timeout: Option<&RequestTimeout>, host_point: Option<&Path>) {
+struct Limits {
+    timeout: Option<Duration>,
+    /// How long the close of an exiting program waits without progress.
+    exit_patience: Duration,
+    progress: WriteProgress,
+}
+
+fn watch(requests: &Weak<InFlight>, filesystem: &Weak<dyn Filesystem>, limits: &Limits, host_point: Option<&Path>) {
     // The loop's turn at which a request was last seen unread.
     let mut unread_at = None;
     let (mut progress, mut idle) = (0, Duration::ZERO);
@@ -43,13 +54,12 @@ fn watch(requests: &Weak<InFlight>, filesystem: &Weak<dyn Filesystem>, timeout: 
             requests.read_backlog();
         }
 
-        if let Some(timeout) = timeout {
-            let before = std::mem::replace(&mut progress, (timeout.progress)());
-            idle = if before == progress { idle + INTERVAL } else { Duration::ZERO };
-        }
+        let before = std::mem::replace(&mut progress, (limits.progress)());
+        idle = if before == progress { idle + INTERVAL } else { Duration::ZERO };
 
         for (unique, thread, effect, looks) in requests.slow_requests() {
-            if effect != Effect::Lock && timeout.is_some_and(|timeout| idle.min(INTERVAL * looks) >= timeout.limit) {
+            let stalled = idle.min(INTERVAL * looks);
+            if effect != Effect::Lock && limits.timeout.is_some_and(|timeout| stalled >= timeout) {
                 tracing::warn!("a request has waited for the outage timeout and fails; written data is kept");
                 requests.abandon(unique, libc::EIO);
                 continue;
@@ -63,7 +73,7 @@ fn watch(requests: &Weak<InFlight>, filesystem: &Weak<dyn Filesystem>, timeout: 
                 requests.abandon(unique, libc::EIO);
                 continue;
             }
-            if is_caller_ending(thread, effect) {
+            if is_caller_ending(thread, effect == Effect::Close && stalled >= limits.exit_patience) {
                 requests.abandon(unique, libc::EINTR);
             }
         }
@@ -77,13 +87,13 @@ fn is_outside_containers(thread: u32, point: &Path) -> bool {
     !is_own && parse_mounts(&String::from_utf8_lossy(&table)).iter().any(|mount| mount.at == point)
 }
 
-/// Whether the thread waits for its request only in order to exit.
-pub(super) fn is_caller_ending(thread: u32, effect: Effect) -> bool {
+/// Whether the thread was killed, or with `counts_exit` closes its files because it exits.
+pub(super) fn is_caller_ending(thread: u32, counts_exit: bool) -> bool {
     // Unlike `stat`, this file does not block while the thread executes a program from this mount.
     let Ok(status) = std::fs::read(format!("/proc/{thread}/task/{thread}/status")) else { return false };
     let status = String::from_utf8_lossy(&status);
     // An exiting thread has given up its memory before it closes its files.
-    is_killed(&status) || (effect == Effect::Close && !status.contains("\nVmSize:"))
+    is_killed(&status) || (counts_exit && !status.contains("\nVmSize:"))
 }
 
 /// The kernel turns every fatal signal that dumps no core into a pending SIGKILL.

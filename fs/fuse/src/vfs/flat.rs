@@ -3,7 +3,7 @@
 use super::translate::{attr, entry, statx};
 use super::{VfsAdapter, handle, later, node, repeat, reply};
 use crate::dirbuf::{DirBuffer, Dirent};
-use crate::filesystem::{Answer, Context, Filesystem, Forget, InitReply, KernelInfo, RequestTimeout};
+use crate::filesystem::{Answer, Context, Filesystem, Forget, InitReply, KernelInfo};
 use crate::flags;
 use crate::footprint::Footprint;
 use crate::op::{Handle, Op};
@@ -42,8 +42,12 @@ impl Filesystem for FlatAdapter {
         self.files.is_cut_off()
     }
 
-    fn request_timeout(&self) -> Option<RequestTimeout> {
+    fn request_timeout(&self) -> Option<std::time::Duration> {
         self.files.request_timeout()
+    }
+
+    fn write_progress(&self) -> crate::WriteProgress {
+        self.files.write_progress()
     }
 
     fn forget(&self, items: &[Forget]) {

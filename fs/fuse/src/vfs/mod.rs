@@ -5,6 +5,7 @@
 mod create;
 mod credentials;
 mod dirs;
+mod durable_changes;
 mod flat;
 mod locks;
 mod moved;
@@ -15,6 +16,7 @@ mod read_only;
 mod repeat;
 mod root_squash;
 mod set_id;
+mod syncfs;
 mod system_call;
 mod translate;
 mod user_sync;
@@ -25,7 +27,7 @@ pub use flat::FlatAdapter;
 pub use read_only::WindDown;
 pub use user_sync::{XATTR_SYNC, XATTR_SYNC_BEGIN};
 
-use crate::filesystem::{Answer, Context, Filesystem, Forget, InitReply, KernelInfo, RequestTimeout, Undo};
+use crate::filesystem::{Answer, Context, Filesystem, Forget, InitReply, KernelInfo, Undo, WriteProgress};
 use crate::flags;
 use crate::metrics::Metrics;
 use crate::op::{self, Op};
@@ -49,6 +51,7 @@ pub struct VfsAdapter {
     wind_down: WindDown,
     exchanges: versions::Exchanges,
     announced: user_sync::Announced,
+    nfs_threads: durable_changes::NfsThreads,
     root_squash: Option<root_squash::RootSquash>,
     set_id: set_id::SetIdMarker,
 }
@@ -63,6 +66,7 @@ impl VfsAdapter {
             wind_down: WindDown::default(),
             exchanges: Default::default(),
             announced: Default::default(),
+            nfs_threads: Default::default(),
             root_squash: None,
             set_id: Default::default(),
         }
@@ -173,9 +177,17 @@ impl Filesystem for VfsAdapter {
         self.vfs.is_lease_lapsed()
     }
 
-    fn request_timeout(&self) -> Option<RequestTimeout> {
+    fn request_timeout(&self) -> Option<std::time::Duration> {
+        self.vfs.outage_timeout()
+    }
+
+    fn write_progress(&self) -> WriteProgress {
         let metrics = self.vfs.metrics().clone();
-        Some(RequestTimeout { limit: self.vfs.outage_timeout()?, progress: Box::new(move || metrics.write_progress()) })
+        Box::new(move || metrics.write_progress())
+    }
+
+    fn commits_at_close(&self) -> bool {
+        self.vfs.commits_at_close()
     }
 
     fn forget(&self, items: &[Forget]) {
@@ -198,7 +210,7 @@ impl VfsAdapter {
             Op::Getxattr(o) if user_sync::is_request(&o.name) => later(self.answer_user_sync(c, o)),
             Op::Fsync(_) | Op::Flush(_) | Op::Open(_) | Op::Release(_) | Op::Lseek(_) => self.on_file(c, op),
             Op::Opendir(_) | Op::Readdir(_) | Op::Readdirplus(_) | Op::Releasedir(_) | Op::Fsyncdir(_) => self.on_dir(c, op),
-            other => self.on_name(c, other),
+            other => self.on_name_durably(c, other),
         }
     }
 
@@ -249,6 +261,7 @@ impl VfsAdapter {
         let vfs = &*self.vfs;
         match op {
             Op::Fsync(o) => later(async move {
+                self.notice_nfs_server(c);
                 empty(vfs.fsync(handle(o.handle), o.datasync).await.inspect_err(|error| vfs.author_has_heard(c.pid, *error)))
             }),
             Op::Flush(o) => later(async move {

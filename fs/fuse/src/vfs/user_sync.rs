@@ -1,7 +1,7 @@
 //! Serves `holdfast admin sync` to ordinary users, through two attributes of any file. The kernel names the caller.
 //!
 //! ```text
-//! getxattr XATTR_SYNC_BEGIN   the thread's next syncfs(2) is part of the command, and clears no loss of another user
+//! getxattr XATTR_SYNC_BEGIN   the thread's next syncfs(2) is part of the command, and clears no loss
 //! syncfs                      makes the kernel send the dirty pages of mappings
 //! getxattr XATTR_SYNC         syncs the mount, and returns one byte: 0, or the errno
 //! ```
@@ -13,7 +13,6 @@ use crate::filesystem::Context;
 use crate::op;
 use crate::reply::Reply;
 use bytes::Bytes;
-use holdfast_fs_vfs::Result;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::ffi::CStr;
@@ -35,7 +34,7 @@ impl Announced {
         threads.truncate(THREADS_MAX);
     }
 
-    fn take(&self, context: Context) -> bool {
+    pub fn take(&self, context: Context) -> bool {
         let mut threads = self.0.lock();
         let position = threads.iter().position(|thread| *thread == (context.uid, context.pid));
         position.and_then(|position| threads.remove(position)).is_some()
@@ -47,13 +46,6 @@ pub(super) fn is_request(name: &[u8]) -> bool {
 }
 
 impl VfsAdapter {
-    pub(super) async fn syncfs(&self, context: Context) -> Result<()> {
-        match self.announced.take(context) {
-            true => self.vfs.sync_for_user(context.uid).await,
-            false => self.vfs.syncfs_for(context.uid).await,
-        }
-    }
-
     pub(super) async fn answer_user_sync(&self, context: Context, request: op::Getxattr) -> Reply {
         if request.size == 0 {
             return Reply::Err(libc::EINVAL);
@@ -63,7 +55,7 @@ impl VfsAdapter {
             return Reply::data(Bytes::from_static(&[0]));
         }
 
-        // Only a mount with `-o syncfs` has received that call.
+        // Only a `fuseblk` mount has received that call.
         self.announced.take(context);
         let outcome = self.vfs.sync_for_user(context.uid).await.map_or_else(errno, |()| 0);
         Reply::data(Bytes::from(vec![outcome as u8]))

@@ -109,7 +109,8 @@ async fn a_notification_after_unmount_reports_the_end_while_the_device_is_still_
     }
     for binding in BINDINGS {
         let dir = tempfile::tempdir().unwrap();
-        let mounted = mount(&MountOptions { binding, ..MountOptions::at(dir.path()) }, Arc::new(One::default())).unwrap();
+        // Nobody serves it, so a `fuseblk` mount could not be unmounted.
+        let mounted = mount(&MountOptions { binding, nosyncfs: true, ..MountOptions::at(dir.path()) }, Arc::new(One::default())).unwrap();
         mounted.unmounter().unmount().await.unwrap();
         assert_eq!(mounted.notifier().inval_inode(NodeId(2), 0, 0).await, Err(NotifyError::Gone));
         assert_eq!(mounted.notifier().inval_entry(NodeId::ROOT, Bytes::from_static(b"f")).await, Err(NotifyError::Gone));

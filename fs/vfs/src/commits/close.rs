@@ -57,6 +57,22 @@ impl Commits {
         handle.check_at_close()
     }
 
+    /// Follows [`Self::flush`], which has given the data its place in the queue.
+    pub(crate) async fn commit_closed(&self, id: HandleId) -> Result<()> {
+        let (handle, s) = (self.tables.handle(id)?, self.tables.current_session());
+        let inode = &handle.inode;
+        let queued = inode.state.lock().namespace.queued();
+
+        let committed = s.stall.cancels(pin!(s.telling(inode.ino, s.queue.commit_through(queued)))).await;
+        let mut committed = committed.unwrap_or_else(|_| close_in_stall(inode));
+        if committed.is_ok() && inode.state.lock().has_dirty_data() {
+            committed = self.sync_at_close(inode).await;
+        }
+
+        self.delegations.await_recorded_losses(&s);
+        handle.check_at_close().and(committed)
+    }
+
     async fn sync_at_close(&self, inode: &Arc<Inode>) -> Result<()> {
         self.sync_unless_space_is_awaited(inode).await.unwrap_or_else(|_| close_in_stall(inode))
     }

@@ -50,14 +50,22 @@ impl Commits {
 
     /// The same for a call of the user `uid`.
     pub async fn syncfs_for(&self, uid: u32) -> Result<()> {
-        let synced = self.sync_unless_stalled(self.tables.config.outage_timeout, false).await;
+        let synced = self.sync_and_report(self.tables.config.outage_timeout, false).await;
         self.allow_reads_of_closed_files(uid).await;
         synced
     }
 
+    /// The same for a caller that may discard the error, as sync(2) does. No loss counts as reported.
+    pub async fn sync_keeping_errors(&self) -> Result<()> {
+        let s = self.tables.current_session();
+        let synced = if self.has_unsynced() { self.sync_unless_stalled(self.tables.config.outage_timeout, false).await? } else { Ok(()) };
+        self.delegations.await_recorded_losses(&s);
+        synced.and(self.losses.unheard())
+    }
+
     /// The same for a mount that is stopping. `Io` after `stop_timeout` without progress: the log says how much stays unwritten.
     pub async fn sync_all(&self) -> Result<()> {
-        self.sync_unless_stalled(Some(self.stop_timeout()), true).await
+        self.sync_and_report(Some(self.stop_timeout()), true).await
     }
 
     /// How long a stop waits without progress.
@@ -91,7 +99,13 @@ impl Commits {
         stream::iter(inodes).map(|inode| async move { self.sync_inode(&inode).await }).buffer_unordered(SYNCS_AT_ONCE).collect().await
     }
 
-    async fn sync_unless_stalled(&self, limit: Option<Duration>, is_stop: bool) -> Result<()> {
+    async fn sync_and_report(&self, limit: Option<Duration>, is_stop: bool) -> Result<()> {
+        let synced = self.sync_unless_stalled(limit, is_stop).await?;
+        synced.and(self.losses.unheard_before())
+    }
+
+    /// The inner result is that of the files. The outer one is `Io` after `limit` without progress.
+    async fn sync_unless_stalled(&self, limit: Option<Duration>, is_stop: bool) -> Result<Result<()>> {
         let s = self.tables.current_session();
 
         let all = async {
@@ -111,10 +125,7 @@ impl Commits {
             idle = if is_idle { idle + STALL_CHECK } else { Duration::ZERO };
 
             match synced {
-                Ok(results) => {
-                    let before = self.losses.unheard_before();
-                    return results.into_iter().collect::<Result<()>>().and(before);
-                }
+                Ok(results) => return Ok(results.into_iter().collect()),
                 Err(_) if limit.is_none_or(|limit| idle < limit) && !self.has_given_up() => (),
                 Err(_) => {
                     if is_stop {
@@ -140,7 +151,7 @@ impl Commits {
         let _ = tokio::time::timeout(limit, self.garbage.delete_buried(true)).await;
     }
 
-    /// `syncfs` stands for an `fsync` of each closed file, as a database uses it at its start. An unrelated `sync` looks the same, so
+    /// `syncfs` stands for an `fsync` of each closed file, as a database uses it at its start. The caller may be another program, so
     /// nothing changes while the user `uid` owns such a file that is open. For root, every file counts.
     async fn allow_reads_of_closed_files(&self, uid: u32) {
         let unreadable =

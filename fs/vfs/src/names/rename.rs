@@ -10,7 +10,9 @@ use crate::tables::session::{Session, unexpected};
 use crate::types::{Caller, Error, RenameArgs, Result};
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Command, Kind, Owner, RenameMode, Reply};
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 impl Names {
     pub async fn rename(&self, a: RenameArgs) -> Result<()> {
@@ -51,6 +53,10 @@ impl Names {
         if !(is_plain && is_shared_dir && Box::pin(self.queue_claimed_removal(&s, &from.dir, &a.name, Some(&a.new_name))).await?) {
             let (source, target) = (Place { dir: &from.dir, name: &a.name }, Place { dir: &to.dir, name: &a.new_name });
             self.queue_or_commit_rename(&s, Rename { from: source, to: target, mode, follows_data: false }, whiteout).await?;
+        }
+        if self.tables.misses_syncs.load(Ordering::Relaxed) {
+            // During a stall the rename stays queued. A wait would lock the directories against the deletions that end it.
+            s.stall.cancels(pin!(s.queue.drain())).await.unwrap_or(Ok(()))?;
         }
         self.listing_changed(&from.dir).await;
         self.listing_changed(&to.dir).await;

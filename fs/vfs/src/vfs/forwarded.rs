@@ -53,6 +53,7 @@ impl Vfs {
             pub async fn fsyncdir(&self, node: NodeId) -> Result<()>;
             pub async fn syncfs(&self) -> Result<()>;
             pub async fn syncfs_for(&self, uid: u32) -> Result<()>;
+            pub async fn sync_keeping_errors(&self) -> Result<()>;
             pub async fn sync_for_user(&self, uid: u32) -> Result<()>;
             pub async fn sync_all(&self) -> Result<()>;
             pub fn stop_timeout(&self) -> Duration;

@@ -32,7 +32,11 @@ impl Vfs {
         handle.inode.state.lock().set_author(thread);
         let flushed = async {
             self.secure_at_close(thread, id, &handle).await?;
-            self.commits.flush(id).await
+            self.commits.flush(id).await?;
+            if self.commits_at_close() && !handle.inode.state.lock().is_nameless() && self.closes_own_changes(thread, &handle) {
+                Box::pin(self.commits.commit_closed(id)).await?;
+            }
+            Result::Ok(())
         };
         flushed.await.inspect_err(|error| self.losses.author_has_heard(thread, *error))?;
         self.losses.report_to_author(thread).await
@@ -45,15 +49,21 @@ impl Vfs {
             return Ok(());
         }
 
-        let (is_clean, is_mapped) = {
-            let st = handle.inode.state.lock();
-            (st.is_clean(), st.data.has_mapped_stores())
-        };
-        if is_clean || !is_mapped && !handle.writers.may_include(thread, &*self.tables.notify) {
+        if !self.closes_own_changes(thread, handle) {
             return Ok(());
         }
 
         if syncs { Box::pin(self.fsync(id, false)).await } else { self.delegations.await_contact().await }
+    }
+
+    /// Whether the file has uncommitted changes, and the process of `thread` may have made some through this handle.
+    fn closes_own_changes(&self, thread: u32, handle: &Handle) -> bool {
+        let (is_clean, is_mapped) = {
+            let st = handle.inode.state.lock();
+            (st.is_clean(), st.data.has_mapped_stores())
+        };
+        !is_clean
+            && (is_mapped || [&handle.writers, &handle.changers].iter().any(|threads| threads.may_include(thread, &*self.tables.notify)))
     }
 
     /// [`Vfs::getattr`] for a request of the kernel, which may go on to check permissions or to use the size.
@@ -127,6 +137,9 @@ impl Vfs {
         }
         if let Ok(handle) = self.tables.handle(opened.handle) {
             self.tables.note_unseen_reads(&handle).await;
+        }
+        if flags.flags & libc::O_TRUNC != 0 {
+            self.note_change(opened.handle, caller.pid);
         }
         self.losses.admit_later_program(caller.pid, &inode, &mut opened).await;
         self.losses.report_incomplete(caller.pid, &inode, opened.handle).await;

@@ -179,6 +179,7 @@ impl Vfs {
         self.tables.metrics().vfs_ops.inc();
         loop {
             if let Some(reply) = self.create_or_open(caller, &a).await? {
+                self.note_change(reply.open.handle, caller.pid);
                 return Ok(reply);
             }
         }

@@ -30,6 +30,7 @@ impl Vfs {
     pub async fn fallocate(&self, id: HandleId, mode: i32, offset: u64, len: u64) -> Result<()> {
         self.tables.metrics().vfs_ops.inc();
         let inode = self.writable_inode(id)?;
+        self.note_change(id, 0);
         self.change_allocation(id, inode.clone(), mode, offset, len).await?;
 
         let range = offset..offset.saturating_add(len).min(FILE_BYTES_MAX);
@@ -108,6 +109,7 @@ impl Vfs {
         if args.len < SHARED_COPY_BYTES_MIN {
             return Err(Error::NotSupported);
         }
+        self.note_change(args.to, 0);
         self.commits.sync_unless_space_is_awaited(&source.inode).await??;
         source.inode.check_readable(args.from).await?;
         self.note_copy_from(&source).await?;

@@ -125,6 +125,7 @@ impl Vfs {
             None => self.tables.inode(node)?,
         };
 
+        a.handle.into_iter().for_each(|id| self.note_change(id, caller.pid));
         inode.state.lock().kernel.has_asked_for_attrs();
         let sets_time = [a.atime, a.mtime].iter().any(|time| matches!(time, Some(SetTime::At(_))));
         if a.mode.or(a.uid).or(a.gid).is_some() || sets_time {

@@ -357,6 +357,23 @@ async fn a_file_that_is_not_updated_in_place_stays_readable_after_a_loss() {
 }
 
 #[tokio::test]
+async fn a_sync_that_discards_its_error_leaves_the_loss_to_the_next_caller() {
+    let rig = Rig::new().await;
+    let m = rig.mount().await;
+    let f = m.file("f").await;
+    m.fsync(f.1, false).await.unwrap();
+    m.put(f, 0, vec![1; 100]).await;
+    m.release(f.1);
+    rig.service.evict_now(session_of(&rig, &m).await).await;
+
+    for _ in 0..2 {
+        assert_eq!(soon(m.sync_keeping_errors()).await, Err(Error::Io));
+    }
+    assert_eq!(soon(m.syncfs()).await, Err(Error::Io));
+    assert_eq!(m.sync_keeping_errors().await, Ok(()));
+}
+
+#[tokio::test]
 async fn emptying_a_file_or_syncing_the_mount_after_its_close_allows_reads_again() {
     let rig = Rig::new().await;
     let m = rig.mount().await;

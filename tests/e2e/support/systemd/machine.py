@@ -86,7 +86,7 @@ class Machine:
         if self.is_on:
             self.host.isolate()
             # A process that waits for a FUSE mount may exit only after that mount is aborted.
-            self.execute("umount --force --lazy --no-canonicalize --internal-only --all --types fuse.holdfast")
+            self.execute("umount --force --lazy --no-canonicalize --internal-only --all --types fuse.holdfast,fuseblk.holdfast")
             self.holder.kill()
             self.holder.wait(PATIENCE)
         self.release()

@@ -18,8 +18,8 @@ pub async fn run(args: Serve) -> anyhow::Result<()> {
 
     let thread = spawn_thread("pass", move || async move {
         let binding = if args.fuser { Binding::Fuser } else { Binding::Dev };
-        let options =
-            MountOptions { fsname: "holdfast-pass".into(), binding, allow_other: args.volume.is_some(), ..MountOptions::at(&args.mount) };
+        let (fsname, allow_other) = ("holdfast-pass".into(), args.volume.is_some());
+        let options = MountOptions { fsname, binding, allow_other, nosyncfs: true, ..MountOptions::at(&args.mount) };
         let passthrough = Passthrough::new(args.backing.clone())?;
         let filesystem: Arc<dyn Filesystem> = match args.volume {
             Some(limits) => Arc::new(Throttled::new(passthrough, limits, &args.backing)?),
