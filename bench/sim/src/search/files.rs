@@ -56,6 +56,8 @@ pub struct Open {
     pub failed: Cell<(Ticket, u32)>,
     /// The losses that it has received. Each comes once.
     received: Cell<u64>,
+    /// A call through it has created or changed the file.
+    has_changed: Cell<bool>,
     /// The session in which it holds the file's lock.
     pub lock: Cell<Option<Author>>,
 }
@@ -257,7 +259,19 @@ impl<'a> User<'a> {
         self.mount.tap.writable.lock().insert(ino_of(node));
         let (blind, opened) = (self.run.suspicions().lost, self.run.model.borrow_mut().tick());
         let (mount, (failed, lock)) = (std::sync::Arc::downgrade(&self.mount.vfs), Default::default());
-        Open { mount, path: path.into(), file, node, handle, opened, blind, failed, received: Cell::new(0), lock }
+        Open {
+            mount,
+            path: path.into(),
+            file,
+            node,
+            handle,
+            opened,
+            blind,
+            failed,
+            received: Cell::new(0),
+            has_changed: Cell::new(false),
+            lock,
+        }
     }
 
     /// Opens a file that surely exists, or with `creates` one that surely does not.
@@ -271,7 +285,9 @@ impl<'a> User<'a> {
             let create = self.vfs().create(CALLER, CreateArgs { parent, name: name(last), mode: 0o644, open });
             let created = self.rebind("create", &[(path, Some(file))], create).await?;
             self.run.effect(self.place, Feature::Files);
-            return Ok((self.opened(path, file, created.entry.attr.node, created.open.handle), claimed));
+            let open = self.opened(path, file, created.entry.attr.node, created.open.handle);
+            open.has_changed.set(true);
+            return Ok((open, claimed));
         };
         let claimed = self.claim_file(file)?;
         let (node, handle) = self.open_node(path, parent, last, flags).await?;
@@ -396,6 +412,7 @@ impl<'a> User<'a> {
         let result = self.call(call).await;
         let outcome = self.outcome(&self.change(open, index, |change| change.clone()), &result);
         self.change(open, index, |change| (change.outcome, change.answered) = outcome);
+        open.has_changed.update(|has_changed| has_changed || result.is_ok());
         result.map(|value| (index, value)).map_err(|error| self.receive(open, "a change", error))
     }
 
@@ -497,6 +514,12 @@ impl<'a> User<'a> {
             .map_err(|error| self.receive(open, "fsync", error))?;
         self.run.excuses.end_own_loss(&self.mount, ino_of(open.node));
         self.run.note(format_args!("{}: fsync of file {} at ticket {}", self.mount.address, open.file, sync.called));
+        self.cover_file(open, &sync, true);
+        Ok(())
+    }
+
+    /// Promises the file's earlier changes and its name. Those of other mounts count only `with_others`.
+    fn cover_file(&self, open: &Open, sync: &Change<()>, with_others: bool) {
         let own = Some(self.run.author(&self.mount)).filter(|author| Some(*author) == sync.author);
 
         self.run.with(|model, doubts| {
@@ -508,7 +531,7 @@ impl<'a> User<'a> {
                 if change.author == own && open.opened < change.called && !was_reported {
                     change.may_be_dropped = false;
                 }
-                if change.author == own || !was_reported && !open.blind.contains(&author) {
+                if change.author == own || with_others && !was_reported && !open.blind.contains(&author) {
                     change.cover.get_or_insert(if doubts.lost.contains(&author) { "Told" } else { "Kept" });
                 }
             }
@@ -520,7 +543,6 @@ impl<'a> User<'a> {
                 change.cover = Some("Kept");
             }
         });
-        Ok(())
     }
 
     fn mark_renamed(&self, file: FileId, to: &str) {
@@ -550,9 +572,24 @@ impl<'a> User<'a> {
         open.lock.set(None);
         self.vfs().close_locks(open.node, open.handle.0).await;
         self.run.planted.before_close(self.vfs(), open.handle).await;
-        self.call(self.vfs().flush(open.handle)).await.map_err(|error| self.fail_on(open, "close", error))?;
+        if self.vfs().commits_at_close() {
+            Box::pin(self.close_and_commit(open)).await?;
+        } else {
+            self.call(self.vfs().flush(open.handle)).await.map_err(|error| self.fail_on(open, "close", error))?;
+        }
         self.run.note(format_args!("{}: close of file {}", self.mount.address, open.file));
         self.mark_closed(open.file);
+        Ok(())
+    }
+
+    /// On a mount that learns of no `sync`. A file without a name is not committed.
+    async fn close_and_commit(&self, open: &Open) -> Done {
+        let close = self.begin(());
+        self.call(self.vfs().flush_for(CALLER.pid, open.handle)).await.map_err(|error| self.fail_on(open, "close", error))?;
+        if open.has_changed.get() && self.target(&open.path).is_ok_and(|target| target == Some(open.file)) {
+            self.cover_file(open, &close, false);
+            self.run.count("closes that commit");
+        }
         Ok(())
     }
 
@@ -604,7 +641,13 @@ impl<'a> User<'a> {
                 replaced.inspect(|_| self.mark_renamed(file, to));
                 self.vfs().rename(args).await.inspect(|()| _ = replaced.inspect(|_| self.mark_closed(file)))
             };
-            self.rebind("rename", &[(from, None), (to, Some(file))], rename).await
+            let stalls = (self.vfs().commits_at_close() && !self.vfs().awaits_space()).then(|| self.vfs().stalls());
+            let renamed = self.rebind("rename", &[(from, None), (to, Some(file))], rename).await;
+            // During a stall the rename stays queued.
+            if renamed.is_ok() && stalls == Some(self.vfs().stalls()) {
+                self.cover_naming([from, to]);
+            }
+            renamed
         };
 
         // A session may have ended while the call waited, and left another file under the old name.
@@ -620,6 +663,15 @@ impl<'a> User<'a> {
             name.since_ns = if links { name.since_ns.min(before.since_ns) } else { name.since_ns };
         });
         moved
+    }
+
+    /// The last call on these claimed names was committed before it returned.
+    fn cover_naming(&self, paths: [&str; 2]) {
+        let model = &mut *self.run.model.borrow_mut();
+        for path in paths {
+            let change = model.tree(self.place).names.get_mut(path).and_then(|name| name.changes.last_mut());
+            change.filter(|change| change.outcome == Outcome::Done).into_iter().for_each(|change| change.cover = Some("Kept"));
+        }
     }
 
     /// Commits all earlier changes of names.
@@ -641,6 +693,10 @@ impl<'a> User<'a> {
             changes.filter(|change| change.author == sync.author && change.closed.is_none()).for_each(|change| change.has_passed = true);
         }
         self.mount.has_failed_sync.set(true);
+        // Another program's sync(2) comes first. It discards its error, which the next call must still get.
+        if !ends && self.run.settings.is("closing_mounts") && self.call(Box::pin(self.vfs().sync_keeping_errors())).await.is_ok() {
+            self.cover_own(&sync, true);
+        }
         self.call(files).await.map_err(|error| self.fail_reporting(Reports::Bucket, "sync", error))?;
         self.mount.has_failed_sync.set(false);
         self.cover_own(&sync, true);

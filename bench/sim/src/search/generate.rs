@@ -29,6 +29,7 @@ use holdfast_objstore_proto::Code;
 /// | `node_parity` | Remote clients have `parity=nodes`. Otherwise they choose, and few plans write enough for a trial |
 /// | `older_mounts` | One bit for each mount that walks and syncs as release 0.7.0 does |
 /// | `grows` | The cluster begins with one disk or one host, and grows to its layout before the first step |
+/// | `closing_mounts` | One bit for each mount that learns of no `sync`, and so commits at a close and a rename. The others then also get a `sync` that discards its error |
 pub const SETTINGS: &[&str] = &[
     "seed",
     "hosts",
@@ -54,6 +55,7 @@ pub const SETTINGS: &[&str] = &[
     "node_parity",
     "older_mounts",
     "grows",
+    "closing_mounts",
 ];
 
 /// Hosts, disks, further voters, K and M. Three devices in one process are left out: one alone cannot tell which log is the newest.
@@ -98,6 +100,12 @@ fn older_mounts(seed: u64) -> u64 {
 fn grows(seed: u64, [hosts, disks, _, k, m]: [u64; 5]) -> bool {
     let has_default_code = Code::default_for(disks as usize) == Code::new(k as u8, m as u8);
     (hosts >= 3 || hosts == 1 && disks >= 4 && has_default_code) && Rng::new(seed ^ 0x620f).below(3) == 0
+}
+
+/// One seed in three has one or two such mounts. It takes nothing from the plan's random stream.
+fn closing_mounts(seed: u64) -> u64 {
+    let mut rng = Rng::new(seed ^ 0xc105e);
+    if rng.below(3) == 0 { 1 + rng.below(6) } else { 0 }
 }
 
 /// One seed in three begins with a fast class, and later sets or removes one. It takes nothing from the plan's random stream.
@@ -324,6 +332,7 @@ impl Plan {
         settings.set("node_parity", u64::from(hosts > 1) * node_parity(seed));
         settings.set("older_mounts", u64::from(hosts > 1 && bug.is_none()) * older_mounts(seed));
         settings.set("grows", u64::from(bug.is_none() && grows(seed, [hosts, disks, voters, k, m])));
+        settings.set("closing_mounts", u64::from(bug.is_none()) * closing_mounts(seed));
 
         let least = |feature: &Feature| if is_about_space && SPACE.contains(feature) || needed.contains(feature) { 2 } else { 0 };
         let factor = |feature: &Feature| match feature {

@@ -191,6 +191,9 @@ impl Run {
         if self.settings.get("older_mounts") >> slot & 1 == 1 {
             mount.tap.older.get_or_init(|| self.coverage.clone());
         }
+        if self.settings.get("closing_mounts") >> slot & 1 == 1 {
+            mount.vfs.commit_at_close();
+        }
 
         self.excuses.watch(&mount);
         clients.slots[slot].replace(Some(mount.clone()));

@@ -52,6 +52,7 @@ const REQUIRED_EVENTS: [&str; 26] = [
     "deletions during a stall",
     "destructive rounds",
     "faults while computing parity",
+    "closes that commit",
     "feeds replayed",
     "files lost beyond the code",
     "gaps reported",

@@ -70,6 +70,23 @@ fn an_exhausted_cluster_keeps_its_reservations_and_refuses_promptly() {
 }
 
 #[test]
+fn a_mount_that_learns_of_no_sync_keeps_its_closed_and_renamed_files() {
+    for layout in ["hosts=1 disks=4", "hosts=3 disks=1"] {
+        let plan = format!(
+            "settings seed=1 {layout} k=2 m=1 segment_kib=4352 segments=48 pace=10 checkpoint_kib=256 day=5 commits=1 closing_mounts=1
+             write path=0 kib=3
+             write path=1 kib=300
+             rename path=0 to=2
+             write mount=1 path=3 kib=20
+             sync mount=1
+             write path=4 kib=0
+             power-cut"
+        );
+        assert!(pass(&plan.parse().unwrap()).coverage.count(Kind::Event, "closes that commit") >= 3, "{layout}");
+    }
+}
+
+#[test]
 fn compressed_shards_survive_rot_and_power_cuts() {
     for layout in ["hosts=1 disks=3", "hosts=3 disks=1"] {
         let plan = format!(

@@ -1,6 +1,6 @@
 //! Draws many short episodes for one running cluster. Each has two or three features, two small files, pauses, and a check at its end.
 
-use super::{Generator, node_parity, older_mounts, pick};
+use super::{Generator, closing_mounts, node_parity, older_mounts, pick};
 use crate::search::actions::{ACTIONS, Action, Mode};
 use crate::search::feature::Feature;
 use crate::search::mounts::MOUNTS;
@@ -40,6 +40,7 @@ impl Plan {
             ("lease", 5),
             ("node_parity", u64::from(hosts > 1) * node_parity(seed)),
             ("older_mounts", u64::from(hosts > 1) * older_mounts(seed)),
+            ("closing_mounts", closing_mounts(seed)),
         ]);
 
         let mut generator = Generator { rng, focus: [0; 3], is_small: true };
