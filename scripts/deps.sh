@@ -115,6 +115,22 @@ unpack_tree() {
   extract "$venv/$1" $packages
 }
 
+# Unpacks Samba 4.22, which lets clients cache directories. Private lists keep the backports out of this machine's apt.
+unpack_samba_backport() (
+  [ ! -d "$venv/samba-backport" ] || exit 0
+  state=$(mktemp -d) && trap 'rm -rf "$state"' EXIT
+  mkdir -p "$state/lists/partial" && chmod 755 "$state"
+  echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian bookworm-backports main" > "$state/sources.list"
+  export APT_CONFIG=$state/apt.conf
+  echo "Dir::State::lists \"$state/lists\"; Dir::Cache \"$state\"; Dir::Etc::sourcelist \"$state/sources.list\";" > "$APT_CONFIG"
+  echo 'APT::Default-Release "bookworm-backports";' >> "$APT_CONFIG"
+  if ! grep -qx VERSION_CODENAME=bookworm /etc/os-release || ! apt-get update -qq; then
+    echo "the tests of Samba 4.22 need the backports of Debian 12, and will be skipped" >&2
+    exit 0
+  fi
+  unpack_tree samba-backport samba samba-common smbclient
+)
+
 # Unpacks a kernel with 16 KiB pages and a guest's programs. Private lists keep arm64 out of this machine's apt.
 unpack_arm64() (
   [ ! -d "$venv/arm64/guest" ] || exit 0
@@ -268,6 +284,7 @@ pip_install .holdfast boto3==1.45.14 botocore==1.45.14 awscli==1.46.3 pytest==9.
 if wants clients; then
   unpack prometheus promtool prometheus || [ "$(id -u)" != 0 ]
   unpack_tree exports samba samba-common samba-vfs-modules smbclient nfs-ganesha nfs-ganesha-vfs libnfs-utils || [ "$(id -u)" != 0 ]
+  unpack_samba_backport || [ "$(id -u)" != 0 ]
   pip_install .holdfast-arrow pyarrow==27.0.0
   pip_install .holdfast-minio minio==7.2.20
   pip_install .holdfast-receivers aws-lambda-powertools==3.42.3 pydantic==2.14.4 standardwebhooks==1.4.2

@@ -1,5 +1,6 @@
 """Follows docs/use/smb-and-nfs.md. The server and its client have network namespaces, and share private copies of system directories."""
 import os
+import re
 import sys
 from pathlib import Path
 
@@ -14,7 +15,7 @@ pytestmark = [pytest.mark.full, pytest.mark.root]
 
 PAGE = "use/smb-and-nfs.md"
 # scripts/deps.sh unpacks the packages here.
-PACKAGES = Path(sys.prefix, "exports")
+TREES = Path(os.environ.get("HOLDFAST_EXPORT_TREES", sys.prefix))
 PASSWORD = "only-for-this-test"
 SETUP = """
 set -e
@@ -44,9 +45,9 @@ smbpasswd() { printf '%s\\n' "$PASSWD" "$PASSWD" | command smbpasswd -s "$@"; }
 class Machines:
     """The host `a` and the client `x`. Their processes end with the lab."""
 
-    def __init__(self, lab):
+    def __init__(self, lab, packages):
         self.lab, self.hosts = lab, {name: lab.host(name) for name in "ax"}
-        self.env = os.environ | {"WORK": lab.work, "PACKAGES": str(PACKAGES.resolve()), "PASSWD": PASSWORD}
+        self.env = os.environ | {"WORK": lab.work, "PACKAGES": str(packages.resolve()), "PASSWD": PASSWORD}
         self.env["PATH"] = "/usr/sbin:/usr/bin:/sbin:/bin"
         log = Path(lab.work, "setup.log")
         holder = lab.spawn(["unshare", "--mount", "--pid", "--kill-child", "--mount-proc", "bash", "-c", SETUP], log, self.env)
@@ -69,13 +70,14 @@ class Machines:
 
 
 @pytest.fixture
-def exported(lab):
-    if not PACKAGES.is_dir():
+def exported(lab, request):
+    packages = TREES / getattr(request, "param", "exports")
+    if not packages.is_dir():
         pytest.skip("needs Samba and Ganesha from `scripts/deps.sh .venv full`")
-    cluster = Cluster(lab.work, osds=3)
+    cluster = Cluster(lab.work, osds=3, options=["-o", re.search('options = "(.*)"', blocks(PAGE, "Mount the bucket", "sh"))[1]])
     try:
         cluster.start()
-        machines = Machines(lab)
+        machines = Machines(lab, packages)
         machines("a", blocks(PAGE, "Prepare a directory", "sh"))
         yield cluster, machines
     finally:
@@ -104,6 +106,10 @@ def check_both_directions(cluster, machines, upload, download, upload_bytes):
     assert local.read_bytes() == b"short again, and longer"
 
 
+SAMBAS = pytest.mark.parametrize("exported", ["exports", "samba-backport"], indirect=True)
+
+
+@SAMBAS
 def test_samba(exported):
     cluster, machines = exported
     config = blocks(PAGE, "Samba", "ini") + blocks(PAGE, "Snapshots as previous versions", "ini")
@@ -117,6 +123,23 @@ def test_samba(exported):
     Path(cluster.path("team/report.txt")).write_text("changed\n")
     [version] = [line for line in machines("x", smbclient + "'allinfo report.txt'").splitlines() if line.startswith("@GMT-")]
     assert machines("x", f"{smbclient}'get {version}/report.txt old' > /dev/null 2>&1; cat old") == "sent over SMB\n"
+
+
+@SAMBAS
+def test_a_copy_within_a_share_survives_a_crash_of_the_mount(exported):
+    cluster, machines = exported
+    machines.start("Samba", 445, ">> /etc/samba/smb.conf", blocks(PAGE, "Samba", "ini"))
+    settings = machines("a", "testparm -sv")
+    assert "Unknown parameter" in settings or "smb3 directory leases = No" in settings
+
+    files = {str(size): os.urandom(size) for size in (3_145_729, 3000)}
+    for name, data in files.items():
+        Path(cluster.path("team", name)).write_bytes(data)
+    copies = "; ".join(f"scopy {name} {name}.copy" for name in files)
+    machines("x", f"smbclient //10.0.0.1/team -U alice -c '{copies}'")
+    cluster.kill()
+    cluster.start()
+    assert {name: Path(cluster.path("team", f"{name}.copy")).read_bytes() for name in files} == files
 
 
 def start_ganesha(machines, protocols="Protocols = 4;"):
