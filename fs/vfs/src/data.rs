@@ -17,6 +17,7 @@ pub(crate) mod full;
 mod gather;
 mod holes;
 mod inline;
+mod kept;
 pub(crate) mod map;
 mod neighbours;
 mod outage;
@@ -108,7 +109,7 @@ pub(crate) struct Writer {
     writers: Peers<Writer>,
     /// Inodes with unpublished changes.
     active: Mutex<BTreeMap<InodeId, Arc<Inode>>>,
-    /// Inodes with dirty pages since the budget was last tight.
+    /// Inodes with dirty pages or kept bytes since the budget was last tight.
     pressable: Mutex<Vec<Arc<Inode>>>,
     /// Stripes in flight from buffered writes.
     flights: Semaphore,
@@ -169,6 +170,7 @@ pub(crate) struct FileData {
     unpublished: Unpublished,
     map: MapCache,
     keep: written::Keep,
+    keeping: kept::Keeping,
     /// Size that metadata has.
     committed_size: u64,
     /// Counts own changes of size and times; those up to `attr_published` are published.

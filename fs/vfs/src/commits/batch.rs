@@ -157,7 +157,10 @@ impl Commits {
         let flushed: HashMap<StripeId, Arc<StripeMeta>> = flushed.into_iter().map(|stripe| (stripe.id, stripe)).collect();
         let mut steps = BTreeMap::new();
         for (ino, snapshot) in snapshots {
-            let stable: Vec<_> = snapshot.stripes.iter().filter_map(|stripe| flushed.get(&stripe.id).cloned()).collect();
+            let mut stable: Vec<_> = snapshot.stripes.iter().filter_map(|stripe| flushed.get(&stripe.id).cloned()).collect();
+            if stable.len() < snapshot.stripes.len() {
+                Box::pin(self.writer.resend_lost(s, &files[ino], snapshot, &mut stable)).await;
+            }
             if stable.len() == snapshot.stripes.len() && !snapshot.covers_dropped_data(&files[ino].state.lock()) {
                 steps.insert(*ino, Step { at: self.tables.now(), change: Change::Publish(snapshot.to_publish(*ino, stable.clone())) });
             }

@@ -1,6 +1,7 @@
 //! What close(2) does about written data.
 
 use crate::commits::Commits;
+use crate::handle::Handle;
 use crate::inode::Inode;
 use crate::types::{Error, HandleId, Result};
 use std::pin::pin;
@@ -71,6 +72,17 @@ impl Commits {
 
         self.delegations.await_recorded_losses(&s);
         handle.check_at_close().and(committed)
+    }
+
+    /// Commits a new file that could not keep its bytes, if `is_writer` says that the closing process has written it.
+    pub(crate) async fn commit_unless_kept(&self, handle: &Handle, is_writer: impl FnOnce() -> bool) -> Result<()> {
+        let must_commit = handle.inode.state.lock().begin_close();
+        if !must_commit || !is_writer() {
+            return Ok(());
+        }
+
+        let synced = Box::pin(self.sync_at_close(&handle.inode)).await;
+        handle.check_at_close().and(synced)
     }
 
     async fn sync_at_close(&self, inode: &Arc<Inode>) -> Result<()> {

@@ -8,8 +8,9 @@
 use crate::budget::DirtyCharge;
 use crate::data::extent::{ExtentTree, Place};
 use crate::data::inline::Inlined;
+use crate::data::kept::{KeptStripes, relocated};
 use bytes::Bytes;
-use holdfast_objstore_proto::meta::CHUNK_BYTES;
+use holdfast_objstore_proto::meta::{CHUNK_BYTES, Extent};
 use holdfast_objstore_proto::{StripeId, StripeMeta};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, HashMap};
@@ -38,8 +39,8 @@ pub struct Flight {
     pub pieces: SmallVec<Piece, 1>,
     /// What later flights and truncations have left of it, in order.
     live: SmallVec<Range<u64>, 1>,
-    /// Given back when the flight lands.
-    _charges: Vec<DirtyCharge>,
+    /// Given back when the flight lands, unless its file keeps the bytes.
+    charges: Vec<DirtyCharge>,
     bytes: u64,
     buffered: bool,
 }
@@ -51,6 +52,8 @@ pub struct Unpublished {
     /// Bytes of flights that came from dirty pages.
     pub buffered_bytes: u64,
     pub pending: ExtentTree,
+    /// A stripe that a running Publish names stays here until that ends.
+    pub(super) kept: KeptStripes,
     /// Counts landings; a pending extent's `born` is its landing.
     pub landed: u64,
     /// The last landing that displaced a pending extent.
@@ -93,7 +96,7 @@ impl Unpublished {
         if buffered {
             self.buffered_bytes += bytes;
         }
-        self.flights.insert(seq, Flight { pieces, live, _charges: charges, bytes, buffered });
+        self.flights.insert(seq, Flight { pieces, live, charges, bytes, buffered });
         seq
     }
 
@@ -170,6 +173,7 @@ impl Unpublished {
 
     /// Nothing refers to it and no Publish has named it. Of an inline stripe nothing is left then.
     fn die(&mut self, stripe: Arc<StripeMeta>) {
+        self.kept.remove(stripe.id);
         if !stripe.is_bare() {
             self.dead.push(stripe);
         }
@@ -303,6 +307,26 @@ impl Unpublished {
             refs.remove(&p.stripe.id);
             gone(offset, p);
         });
+        self.kept.retain(|stripe| refs.contains_key(stripe));
+    }
+
+    pub fn take_charges(&mut self, seq: u64) -> Vec<DirtyCharge> {
+        self.flights.get_mut(&seq).map(|flight| std::mem::take(&mut flight.charges)).unwrap_or_default()
+    }
+
+    /// Moves the pending extents of `lost` to the stripes that have its bytes now.
+    pub fn replace_stripe(&mut self, lost: StripeId, successors: &[Arc<StripeMeta>]) {
+        self.refs.remove(&lost);
+        self.kept.remove(lost);
+
+        let places = Vec::from_iter(self.pending.iter().filter(|(_, p)| p.stripe.id == lost).map(|(offset, p)| (offset, p.clone())));
+        for (offset, Place { len, stripe_offset, born, .. }) in places {
+            for (part, stripe) in relocated(Extent { offset, len, stripe: lost, stripe_offset }, successors) {
+                *self.refs.entry(stripe.id).or_default() += part.len;
+                let place = Place { len: part.len, stripe: stripe.clone(), stripe_offset: part.stripe_offset, inline: None, born };
+                self.pending.insert(part.offset, place, drop);
+            }
+        }
     }
 
     /// Stripes to delete: superseded before any Publish named them.

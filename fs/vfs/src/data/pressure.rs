@@ -18,6 +18,10 @@ impl Writer {
         let dirty = std::mem::take(&mut *self.pressable.lock());
         for inode in dirty {
             let mut st = inode.state.lock();
+            if budget.waiters.get() > 0 {
+                st.release_kept_bytes(&s);
+            }
+
             let pages = &st.data.pages;
             if !everything && st.may_share_stripe() && st.is_data_queued() {
                 // Its batch writes it together with other files.

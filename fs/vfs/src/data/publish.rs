@@ -32,7 +32,7 @@ pub(super) enum Scope {
 
 /// What one Publish will say.
 pub(crate) struct Snapshot {
-    extents: Vec<Extent>,
+    pub(super) extents: Vec<Extent>,
     pub stripes: Vec<Arc<StripeMeta>>,
     /// Those of `stripes` that are durable, once they have been flushed.
     pub stable: Option<Vec<Arc<StripeMeta>>>,
@@ -45,7 +45,7 @@ pub(crate) struct Snapshot {
     ctime: TimeNs,
     clear_suid: bool,
     /// No Publish has named any of the stripes before.
-    fresh: bool,
+    pub(super) fresh: bool,
 }
 
 impl Snapshot {
@@ -236,11 +236,18 @@ impl Writer {
     }
 
     pub(crate) async fn publish_one(&self, s: &Session, inode: &Inode, mut snap: Snapshot) -> Result<()> {
-        let (all, resumptions) = (std::mem::take(&mut snap.stripes), s.resumptions());
+        let resumptions = s.resumptions();
         let stripes = match snap.stable.take() {
             Some(stable) => stable,
-            None => s.telling(inode.ino, self.stabilise(s, all.clone())).await.0,
+            None => {
+                let (mut stable, has_failed) = s.telling(inode.ino, self.stabilise(s, snap.stripes.clone())).await;
+                if has_failed {
+                    Box::pin(self.resend_lost(s, inode, &mut snap, &mut stable)).await;
+                }
+                stable
+            }
         };
+        let all = std::mem::take(&mut snap.stripes);
         let lost = stripes.len() < all.len();
         let extents = &mut snap.extents;
         if lost {

@@ -121,6 +121,8 @@ impl Writer {
             // What is dirty there is older: it departs first, so that this write lies over it.
             let below = st.data.pages.take_overlapping(range.clone());
             let below = st.depart_runs(inode, below);
+            // The bytes lie in one of the binding's few receive buffers.
+            st.data.stop_keeping();
             let mut departed = st.depart(inode, whole(at, write.args.data.clone()), vec![charge], true);
             departed.space = std::mem::take(space);
             st.wrote(range.end, self.tables.now(), write.args.kill_suidgid);
@@ -250,6 +252,7 @@ impl Writer {
                 self.touch_for(write, st);
                 let is_synced = write.durability == Durability::Now && data.len() == a.data.len();
                 let storage = if is_synced { self.storage_for_sync(&s, st, data.len()) } else { Storage::Stripe };
+                st.data.stop_keeping();
                 let mut departed = st.depart(inode, whole(range.start, data), Vec::new(), false);
                 departed.storage = storage;
                 (departed, below)

@@ -81,7 +81,7 @@ pub(super) struct Put {
 /// ever, and lost data that a write has acknowledged is an error of the handles. Not to be dropped under the inode's lock.
 pub(crate) struct Departed {
     pub(super) inode: Arc<Inode>,
-    seq: u64,
+    pub(super) seq: u64,
     landed: bool,
     /// The loss is to be recorded.
     buffered: bool,
@@ -328,6 +328,9 @@ impl Writer {
         }
         flights.iter_mut().for_each(|d| (d.landed, d.space) = (true, Reservation::default()));
         let len = stripes.iter().map(|stripe| stripe.len).sum();
+        if !is_inline {
+            self.keep_landing(s, &mut st, flights, &stripes);
+        }
         let end = st.data.unpublished.land_all(flights.iter().map(|d| (d.seq, d.bytes() as u32)), &stripes, inline);
         landed(&mut st, end);
         let recalled = !st.lease.may_cache() && st.lease.usable_share().is_none();
@@ -367,6 +370,10 @@ impl Writer {
     /// The same without waiting for a turn.
     async fn fly_answered(&self, s: &Session, d: &mut Departed) {
         if let Err(e) = self.fly(s, std::slice::from_mut(d), |_, _| {}).await {
+            if d.inode.state.lock().data.keeps_bytes() {
+                Box::pin(self.delegations.confirm_session(s, d.inode.ino)).await;
+            }
+
             // First the error, then the end of the flight: who waits for it looks for errors then.
             if !d.inode.state.lock().data.is_abandoned() {
                 self.losses.record_loss(s, &d.inode, e, |st| st.data.unpublished.live_ranges(d.seq).into_vec());
@@ -480,7 +487,7 @@ impl Writer {
         let listed = std::mem::take(&mut *self.pressable.lock());
         for inode in listed {
             let mut st = inode.state.lock();
-            st.data.pressable = !st.data.pages.is_empty();
+            st.data.pressable = !st.data.pages.is_empty() || !st.data.unpublished.kept.is_empty();
             if st.data.pressable {
                 self.pressable.lock().push(inode.clone());
             }

@@ -62,6 +62,7 @@ impl Delegations {
             }
 
             self.garbage.bury(st.discard());
+            st.data.end_keeping();
             st.note_if_synced();
             self.unpin(&inode, &mut st);
             st.lease.reset();
@@ -81,6 +82,14 @@ impl Delegations {
         if session.is_over() {
             drop(self.evicting.lock());
         }
+    }
+
+    /// Call it before giving up kept bytes after an error of the OSDs. They can learn of an eviction before the mount does.
+    pub(crate) async fn confirm_session(&self, s: &Session, ino: InodeId) {
+        if !s.is_over() && s.telling(ino, s.meta.parent(self.tables.root)).await == Err(MetaError::Evicted) {
+            self.evicted(s.generation);
+        }
+        self.await_recorded_losses(s);
     }
 
     /// While the cluster refuses a new session, operations fail without waiting for one.

@@ -32,13 +32,17 @@ impl Vfs {
         handle.inode.state.lock().set_author(thread);
         let flushed = async {
             self.secure_at_close(thread, id, &handle).await?;
+            self.commits.commit_unless_kept(&handle, || self.closes_own_changes(thread, &handle)).await?;
             self.commits.flush(id).await?;
             if self.commits_at_close() && !handle.inode.state.lock().is_nameless() && self.closes_own_changes(thread, &handle) {
                 Box::pin(self.commits.commit_closed(id)).await?;
             }
             Result::Ok(())
         };
-        flushed.await.inspect_err(|error| self.losses.author_has_heard(thread, *error))?;
+
+        let flushed = flushed.await;
+        handle.inode.state.lock().data.note_close_result(flushed.is_err());
+        flushed.inspect_err(|error| self.losses.author_has_heard(thread, *error))?;
         self.losses.report_to_author(thread).await
     }
 

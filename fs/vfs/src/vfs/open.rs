@@ -57,6 +57,9 @@ impl Vfs {
         let writes = flags & libc::O_ACCMODE != libc::O_RDONLY;
         let was_open = {
             let mut st = inode.state.lock();
+            if writes && st.writers == 0 && st.is_clean() {
+                st.data.end_keeping();
+            }
             st.opens += 1;
             st.is_reopening |= writes && st.writers == 0;
             st.writers += u32::from(writes);
@@ -93,6 +96,10 @@ impl Vfs {
             let has_peer = self.tables.has_local_peer();
             let mut st = inode.state.lock();
             st.is_reopening &= !writes;
+            let size = if let Mode::Through(attr) = &mode { attr.size } else { st.size() };
+            if writes && self.tables.leased && size == 0 {
+                st.data.begin_keeping();
+            }
             let shared = follows_writer || matches!(mode, Mode::Through(_)) || !st.lease.may_cache();
             // Without FOPEN_DIRECT_IO, O_DIRECT takes the kernel's generic direct path, which keeps the page cache coherent.
             let uncached = self.kernel.features().coherent_direct_io && (shared || flags & libc::O_DIRECT != 0);

@@ -46,6 +46,10 @@ impl Vfs {
         if self.tables.keeps_versions() && (size > 0 || inode.state.lock().has_dirty_data()) {
             Box::pin(self.keep_closed_contents(inode)).await?;
         }
+        if size == 0 && self.tables.leased {
+            inode.state.lock().keep_after_emptying();
+        }
+
         let now = self.tables.now();
         let had = loop {
             if let Some(mode) = self.truncate_once(inode, size, now).await? {
