@@ -5,6 +5,7 @@
 //! What it leaves out: POSIX (fs/vfs) and S3 (objstore/s3) rules about when to call what.
 
 mod delegation;
+pub mod dismissals;
 mod guess;
 pub mod ids;
 mod located;

@@ -200,6 +200,11 @@ pub trait SessionEvents: Send + Sync + 'static {
 pub trait Meta: Send + Sync + 'static {
     fn session(&self) -> (SessionId, SessionEpoch);
 
+    /// The incarnation of the metadata in which the session was opened. A recovery from a backup raises it.
+    /// `None` unless the session is remote, and the leader records [`Dismissals`](crate::dismissals::Dismissals). Cheap.
+    fn incarnation_for_returns(&self) -> Option<u32> {
+        None
+    }
     /// Ends the session in order. Later calls answer `Evicted`.
     fn close_session(&self) -> BoxFuture<'_, ()>;
 

@@ -26,6 +26,8 @@ pub struct Config {
     pub session_lease: Duration,
     /// How long the session of a silent mount outlives its lease if nobody needs what it holds.
     pub linger: Duration,
+    /// The revoked delegations that one reply names to a lingering mount.
+    pub listed_revocations_max: usize,
     /// Sessions at once.
     pub sessions_max: usize,
     /// Retired stripes are deleted this long after they were retired, many at a time; sooner where space is short.
@@ -106,6 +108,7 @@ impl Default for Config {
             holder_wait_max: None,
             session_lease: Duration::from_secs(15),
             linger: Duration::from_secs(24 * 3600),
+            listed_revocations_max: 1 << 17,
             sessions_max: 4096,
             stripe_grace: Duration::from_secs(2),
             orphan_grace: Duration::from_secs(2),

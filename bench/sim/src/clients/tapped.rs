@@ -108,6 +108,10 @@ impl Meta for Tapped<dyn Meta> {
         self.inner.has(feature) && !(feature == Feature::Guesses && self.tap.is_older())
     }
 
+    fn incarnation_for_returns(&self) -> Option<u32> {
+        self.inner.incarnation_for_returns()
+    }
+
     fn take_inline_allowance(&self, bytes: usize) -> bool {
         !self.tap.is_older() && self.inner.take_inline_allowance(bytes)
     }

@@ -379,6 +379,9 @@ impl Meta for Remote {
         Some(self.0.clone())
     }
 
+    fn incarnation_for_returns(&self) -> Option<u32> {
+        self.0.level.allows(holdfast_objstore_base::level::FormatLevel::V10).then_some(self.0.opened.tenure.incarnation)
+    }
     fn lease_left(&self) -> Option<Duration> {
         Some(self.0.lease_left())
     }

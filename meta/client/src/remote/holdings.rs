@@ -25,6 +25,8 @@ pub(super) struct Holdings {
     confirmed: VecDeque<(u64, InodeId, u64)>,
     calls: BTreeSet<u64>,
     next_call: u64,
+    /// The replies to earlier calls may carry delegations that were revoked without being named.
+    first_valid_call: u64,
     opens: BTreeMap<InodeId, (u64, Verdict)>,
     notices: VecDeque<Notice>,
     progress: BTreeSet<InodeId>,
@@ -45,6 +47,17 @@ impl Holdings {
     pub fn end_call(&mut self, call: u64) {
         self.calls.remove(&call);
         self.prune();
+    }
+
+    /// Returns every read delegation for the caller to end, and voids the calls in flight.
+    pub fn void_reads(&mut self) -> Vec<(InodeId, u64)> {
+        self.first_valid_call = self.next_call;
+        self.grants.iter().filter(|(_, (_, using))| *using == Use::Read).map(|(ino, (stamp, _))| (*ino, *stamp)).collect()
+    }
+
+    /// Whether the call must be sent again instead of using its reply.
+    pub fn is_void(&self, call: u64) -> bool {
+        call < self.first_valid_call
     }
 
     fn prune(&mut self) {

@@ -2,7 +2,7 @@
 
 use super::route::Leader;
 use super::session::{Session, TIMEOUT_MIN};
-use super::wire::{LeaseRequest, Missed};
+use super::wire::{ALL_REVOKED, LeaseRequest, Missed};
 use crate::losses::ContactAges;
 use crate::{MetaError, MetaResult};
 use std::time::Duration;
@@ -51,11 +51,14 @@ impl Session {
 
     /// Applies what the session has missed. The leader renews the lease only afterwards.
     /// False if the OSDs have not answered for the unsent commands, which the renewal would release.
-    pub async fn catch_up(&self, leader: &Leader, missed: Missed, contacts: &ContactAges) -> MetaResult<bool> {
+    pub async fn catch_up(&self, leader: &Leader, mut missed: Missed, contacts: &ContactAges) -> MetaResult<bool> {
         tracing::info!(session = %self.opened.session, revoked = missed.revoked.len(), "the session has outlived its lease, and resumes");
 
         let unsent = {
             let state = &mut *self.state.lock();
+            if missed.revoked == [ALL_REVOKED] {
+                missed.revoked = state.holdings.void_reads();
+            }
             missed.revoked.iter().for_each(|(ino, stamp)| state.holdings.end_recall(*ino, *stamp));
             state.commands.stripes_after(missed.last_command)
         };

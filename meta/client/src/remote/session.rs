@@ -313,7 +313,7 @@ impl Session {
         let reply = leader.call(SessionService::Meta, message, timeout).await.and_then(|reply| reply.value::<MetaReply>());
 
         let mut state = self.state.lock();
-        if state.tenure != leader.tenure {
+        if state.tenure != leader.tenure || state.holdings.is_void(ticket) {
             return Err(MetaError::NotLeader);
         }
         let (mut answer, limits) = reply.map_err(|_| MetaError::NotLeader)??;

@@ -186,12 +186,15 @@ pub struct Presence {
 pub struct Missed {
     /// Counts the session's pauses in this tenure, from 1.
     pub pause: u64,
-    /// The read delegations that have ended, with their stamps.
+    /// The read delegations that have ended, with their stamps, or only [`ALL_REVOKED`].
     pub revoked: Vec<(InodeId, u64)>,
     pub lost: Vec<LostWrites>,
     /// The session's commands with higher numbers have not reached the leader.
     pub last_command: u64,
 }
+
+/// Stands for more revocations than one reply holds. The mount drops all its read delegations. Needs format level 10.
+pub const ALL_REVOKED: (InodeId, u64) = (NO_INODE, 0);
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct WriteUpdate {

@@ -54,6 +54,8 @@ pub(crate) struct Core {
     pub pins: Pins,
     /// Held from the beginning of a backup hold until its seal.
     pub capturing: tokio::sync::Mutex<()>,
+    /// Held while the record of an operator's eviction is rewritten.
+    pub dismissing: tokio::sync::Mutex<()>,
     /// Writers may send their bytes inline, because those will leave the log again.
     pub accepts_inline: AtomicBool,
     /// See [`Config::keeps_orphans`].
@@ -164,6 +166,7 @@ impl Core {
             effects: Effects::default(),
             pins: Pins::default(),
             capturing: Default::default(),
+            dismissing: Default::default(),
             accepts_inline: AtomicBool::new(false),
             unconfirmed: OnceLock::new(),
             stopping: Told::new(false),

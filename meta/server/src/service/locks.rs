@@ -11,6 +11,7 @@ use super::core::Core;
 use super::sessions::grace::Subject;
 use super::sessions::local::Local;
 use super::sessions::session::Session;
+use crate::service::sessions::cause::Cause;
 use futures::FutureExt;
 use holdfast_meta_client::locks::{
     CLOSE_WAIT, Conflict, Lock, LockChange, LockMode, LockOutcome, LockOwner, LockTable, LockTest, Locks, RANGES_MAX,
@@ -309,7 +310,8 @@ impl Core {
             if test.wait {
                 self.locks.waiters.lock().note(session.id, test.lock, conflict.is_some());
             }
-            let ending = self.lingering_rivals(session, test.lock).into_iter().filter(|rival| self.displace(*rival, session.id)).count();
+            let cause = Cause::new("another client needs its lock").by(session.id).at(test.lock.owner.ino);
+            let ending = self.lingering_rivals(session, test.lock).into_iter().filter(|rival| self.displace(*rival, cause)).count();
             if ending > 0 {
                 // Their loss reports can take a lease, and a request that does not wait must not fail for that.
                 let _ = timeout_at(Instant::now() + WAIT, lowered).await;

@@ -330,12 +330,17 @@ impl Core {
             let (page, path) = traced(kv, |kv| read::list(kv, bucket, &query))?;
             // Every row is read before a callback is planned, because a miss in the cache repeats the attempt.
             let interest = |dir: &InodeId| match &page {
-                Ok(page) if attempt.has_waiting_names(*dir) => Interest::of_listing(kv, bucket, &query, page, *dir),
+                Ok(page) if attempt.has_waiting_names(*dir) || attempt.has_only_lingering_holders(*dir) => {
+                    Interest::of_listing(kv, bucket, &query, page, *dir)
+                }
                 _ => Ok(Interest::All),
             };
             let interests = path.dirs.iter().map(interest).collect::<Result<Vec<_>, _>>()?;
             for (dir, interest) in path.dirs.into_iter().zip(interests) {
-                attempt.traverse(dir, |waiting| interest.meets(waiting));
+                let shows_no_names = matches!(interest, Interest::Nothing | Interest::Removals);
+                if !(shows_no_names && attempt.has_only_lingering_holders(dir)) {
+                    attempt.traverse(dir, |waiting| interest.meets(waiting));
+                }
             }
             for item in page.iter().flat_map(|page| &page.items) {
                 if let ListItem::Object { attr, .. } = item {

@@ -1,5 +1,6 @@
 //! The life of a session, from its opening to its end.
 
+pub(super) mod cause;
 pub(super) mod connect;
 pub(super) mod evict;
 pub(super) mod grace;

@@ -2,6 +2,7 @@
 
 use super::Service;
 use super::sessions::session::Number;
+use crate::service::sessions::cause::Cause;
 use holdfast_objstore_proto::meta::{Command, MetaResult, Reply, Request};
 use holdfast_objstore_proto::{InodeId, SessionId};
 
@@ -15,7 +16,7 @@ impl Service {
     pub async fn evict_now(&self, id: SessionId) {
         let session = self.core.sessions.lock().get(&id).cloned();
         if let Some(session) = session.filter(|session| session.end()) {
-            self.core.evict(&session).await;
+            self.core.evict(&session, Cause::new("a test has asked for it")).await;
         }
         self.free_orphans().await;
     }

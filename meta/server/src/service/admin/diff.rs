@@ -8,6 +8,7 @@ mod paths;
 
 use crate::service::Service;
 use crate::service::core::Core;
+use crate::service::delegations::freeze::Lingerers;
 use holdfast_meta_core::snapshot::Snapshot;
 use holdfast_meta_core::snapshot::diff::{Change, Comparison, Diff, Listed, Listing, NEAR_ROWS, Side};
 use holdfast_meta_core::{KvRead, StateError};
@@ -96,8 +97,8 @@ impl Service {
         let (core, snapshots) = (&self.core, Vec::from_iter([first].into_iter().chain(second)));
         let _pinned = Vec::from_iter(snapshots.iter().map(|snapshot| core.pins.pin(snapshot)));
         if second.is_none() {
-            // The mounts commit what they have queued.
-            drop(core.freeze(bucket.id).await?);
+            // The mounts commit what they have queued. A comparison is no reason to evict one that lingers.
+            drop(core.freeze_beside(bucket.id, Lingerers::Pass).await?);
         }
         let files = self.usage(bucket.id).map_or(u64::MAX, |usage| usage.used.files);
         let differences = Reader { core, diff: Diff::new(first, second), root: bucket.root }.differences(files).await?;

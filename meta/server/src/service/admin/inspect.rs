@@ -2,6 +2,7 @@
 
 use super::status::SessionStatus;
 use crate::service::Service;
+use crate::service::sessions::cause::Cause;
 use crate::service::sessions::session::Session;
 use holdfast_meta_client::Traffic;
 use holdfast_meta_client::locks::Lock;
@@ -12,13 +13,14 @@ use holdfast_objstore_proto::{InodeId, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The time over which the leader measures rates.
 const RATE_WINDOW: Duration = Duration::from_millis(500);
 /// Directory entries that a path search reads while it keeps changes waiting.
 const STEP_ROWS: usize = 1024;
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(5);
+const RECORD_WAIT_MIN: Duration = Duration::from_secs(5);
 const EVICTION_POLL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Clone)]
@@ -181,8 +183,11 @@ impl Service {
     pub async fn evict(&self, id: SessionId, release: Release, wait: Duration) -> MetaResult<bool> {
         self.core.check_term()?;
         let session = self.all_sessions().remove(&id).ok_or(MetaError::NotFound)?;
-        self.core.evict_in_background(session.clone());
         let deadline = Instant::now() + wait;
+        let recorded = timeout(wait.max(RECORD_WAIT_MIN), self.core.record_dismissal(&session)).await;
+        recorded.map_err(|_| MetaError::Retry("the eviction could not be recorded in time".into()))??;
+
+        self.core.evict_in_background(session.clone(), Cause::new("an operator ran `holdfast client evict`"));
         while self.core.sessions.lock().contains_key(&id) {
             self.core.check_term()?;
             if Instant::now() >= deadline {

@@ -53,6 +53,7 @@ pub(crate) struct Attempt<'a> {
     grants: &'a Grants,
     asker: Asker,
     now_ns: u64,
+    lingering: &'a [SessionId],
     progress: &'a mut Progress,
     blocked: Vec<(InodeId, Blocked)>,
 }
@@ -91,6 +92,12 @@ impl Attempt<'_> {
             *wanted = peek;
         }
         self.blocked.extend(blocked.map(|blocked| (ino, blocked)));
+    }
+
+    /// Whether the directory's only holders are mounts that linger. A read that needs none of their changes takes the committed state.
+    pub fn has_only_lingering_holders(&self, dir: InodeId) -> bool {
+        !self.lingering.is_empty()
+            && self.inspect(dir, |row| !row.holds.is_empty() && row.holds.iter().all(|hold| self.lingering.contains(&hold.session)))
     }
 
     pub fn has_waiting_names(&self, dir: InodeId) -> bool {
@@ -141,6 +148,9 @@ impl Attempt<'_> {
         }
         if committed.kind == Kind::Dir && self.inspect(committed.ino, |row| row.is_shared() && !row.has_unknown_claims()) {
             return super::shares::settle_names(kv, &mut self.grants.lock(), committed);
+        }
+        if committed.kind == Kind::Dir && self.has_only_lingering_holders(committed.ino) {
+            return Ok(());
         }
         let wanted = if committed.kind == Kind::Dir { Wanted::Attributes } else { Wanted::NoData };
         self.glimpse(committed.ino, Part::All, Some(wanted));
@@ -307,10 +317,17 @@ impl Core {
 
         let result = loop {
             let files_before = progress.files.len();
+            let lingering = self.lingering_ids();
             let try_read = || {
                 self.admits(session)?;
-                let mut attempt =
-                    Attempt { grants: &self.grants, asker, now_ns: self.now_ns(), progress: &mut progress, blocked: Vec::new() };
+                let mut attempt = Attempt {
+                    grants: &self.grants,
+                    asker,
+                    now_ns: self.now_ns(),
+                    lingering: &lingering,
+                    progress: &mut progress,
+                    blocked: Vec::new(),
+                };
                 let result = self.view(|kv| read(kv, &mut attempt));
                 // The callbacks must start even if a page was missing.
                 if attempt.is_blocked() { Ok(Err(attempt.blocked)) } else { result.map(Ok) }
@@ -324,7 +341,8 @@ impl Core {
             let glimpsed = |(_, blocked): &(InodeId, Blocked)| if let Blocked::Glimpse { hold, .. } = blocked { Some(*hold) } else { None };
             let holds = Vec::from_iter(blocked.iter().map(glimpsed));
 
-            let (inos, waits): (Vec<_>, Vec<_>) = blocked.into_iter().map(|(ino, blocked)| (ino, self.begin(blocked))).unzip();
+            let (inos, waits): (Vec<_>, Vec<_>) =
+                blocked.into_iter().map(|(ino, blocked)| (ino, self.begin_for_read(blocked, &lingering))).unzip();
             let answered = self.wait_for_holder(session, futures::future::join_all(waits)).await?;
 
             progress.rounds += usize::from(progress.files.len() > files_before && inos.iter().all(|ino| progress.files.contains_key(ino)));

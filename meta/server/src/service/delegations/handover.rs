@@ -4,6 +4,7 @@
 //! once, so that the previous holder cannot take it back meanwhile, but its mount waits for that commit. A lone session is never asked.
 
 use crate::service::core::Core;
+use crate::service::sessions::cause::Cause;
 use crate::service::sessions::session::Session;
 use holdfast_meta_client::locks::{Lock, LockChange, LockMode, LockOwner, LockTable};
 use holdfast_meta_client::remote::wire::Callback;
@@ -123,12 +124,13 @@ impl Core {
                 return Ok(());
             }
             holders.iter().for_each(|holder| self.start_commit(*holder));
+            let cause = Cause::new("another client needs the changes that it made under a lock").by(session.id).at(lock.owner.ino);
             tokio::select! {
                 biased;
                 () = committed => {}
                 () = session.ended() => {}
                 () = self.until_deposed() => {}
-                never = self.keep_displacing(session.id, || holders.iter().copied().collect()) => match never {},
+                never = self.keep_displacing(cause, || holders.iter().copied().collect()) => match never {},
             }
         }
     }

@@ -8,6 +8,7 @@
 use super::grants::{Blocked, Waiting};
 use crate::service::core::Core;
 use crate::service::remote::loss_of;
+use crate::service::sessions::cause::Cause;
 use crate::service::sessions::session::Session;
 use futures::FutureExt;
 use holdfast_meta_client::remote::wire::{Callback, NO_INODE};
@@ -15,7 +16,7 @@ use holdfast_meta_client::{Glimpsed, Recall};
 use holdfast_meta_core::lease::Hold;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::failpoint;
-use holdfast_objstore_proto::InodeId;
+use holdfast_objstore_proto::{InodeId, SessionId};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -30,31 +31,50 @@ impl Core {
 
     /// The same for work that evicts no lingering mount. It also returns once `is_passed` holds, which it asks when a mount begins to linger.
     pub(crate) async fn unblock_unless(self: &Arc<Self>, blocked: Blocked, is_passed: impl Fn() -> bool) {
-        let mut answer = std::pin::pin!(self.start_callbacks(blocked));
+        self.answer_unless(self.start_callbacks(blocked), is_passed).await;
+    }
+
+    async fn answer_unless(&self, answer: impl Future<Output = Option<Glimpsed>>, is_passed: impl Fn() -> bool) -> Option<Glimpsed> {
+        let mut answer = std::pin::pin!(answer);
         loop {
             let changed = self.lingering.changed();
             if is_passed() {
-                return;
+                return None;
             }
 
             tokio::select! {
                 biased;
-                _ = &mut answer => return,
+                answer = &mut answer => return answer,
                 () = changed => {}
             }
         }
+    }
+
+    /// [`Self::begin`] for a read, which may pass a writer that lingers. It evicts one only if the read knew that it was `lingering`.
+    /// Otherwise the wait ends when the writer begins to linger, and the read decides again.
+    pub(crate) fn begin_for_read(self: &Arc<Self>, blocked: Blocked, lingering: &[SessionId]) -> BoxFuture<'static, Option<Glimpsed>> {
+        let ino = blocked.waiting().ino;
+        if self.called_writers(ino).iter().any(|writer| lingering.contains(writer)) {
+            return self.begin(blocked).boxed();
+        }
+
+        let (core, answer) = (self.clone(), self.start_callbacks(blocked));
+        let has_begun_to_linger =
+            |core: &Core, ino| core.has_lingering() && core.called_writers(ino).into_iter().any(|id| core.lingers(id));
+        async move { core.answer_unless(answer, || has_begun_to_linger(&core, ino)).await }.boxed()
     }
 
     /// Starts the callbacks in `blocked`. The future ends when it is worth asking again, with the answer if it was a glimpse.
     /// While it is awaited, it evicts a lingering writer.
     pub(crate) fn begin(self: &Arc<Self>, blocked: Blocked) -> impl Future<Output = Option<Glimpsed>> + use<> {
         let &Waiting { ino, requester, .. } = blocked.waiting();
+        let cause = Cause::new("another client needs what it was changing").by(requester).at(ino);
         let (core, answer) = (self.clone(), self.start_callbacks(blocked));
         async move {
             tokio::select! {
                 biased;
                 answer = answer => answer,
-                never = core.keep_displacing(requester, || core.called_writers(ino)) => match never {},
+                never = core.keep_displacing(cause, || core.called_writers(ino)) => match never {},
             }
         }
     }
@@ -139,7 +159,8 @@ impl Core {
         if answer.is_none() {
             failpoint::reached("meta.recall_unanswered");
             tracing::warn!(session = %session.id, client = %session.client, inode = %ino, "a holder did not answer a recall in time");
-            self.evict_in_background(session);
+            let cause = Cause::new("it did not answer a recall in time");
+            self.evict_in_background(session, if ino == NO_INODE { cause } else { cause.at(ino) });
         }
         answer
     }

@@ -7,6 +7,7 @@ use super::delegates::{Delegation, FILES_MAX};
 use super::{SESSION_RANGES_MAX, WAIT};
 use crate::service::Service;
 use crate::service::core::Core;
+use crate::service::sessions::cause::Cause;
 use crate::service::sessions::session::Session;
 use futures::future::join_all;
 use holdfast_meta_client::locks::{Lock, LockChange, LockClass, LockMode, LockOutcome, LockOwner, LockTest};
@@ -136,7 +137,8 @@ impl Core {
                 self.send_lock_recall(ino, delegation);
             }
             let delegate = self.locks.delegates.lock().delegate_of(ino);
-            delegate.into_iter().for_each(|delegate| _ = self.displace(delegate, session.id));
+            let cause = Cause::new("another client needs a lock on a file whose locks it manages").by(session.id).at(ino);
+            delegate.into_iter().for_each(|delegate| _ = self.displace(delegate, cause));
             self.check_term()?;
             self.locks.waiters.lock().note(session.id, test.lock, true);
             has_waited = true;
@@ -160,7 +162,7 @@ impl Core {
             let has_answered = core.ask_mount(delegate.clone(), |ticket| Callback::ReportLocks { ticket, recalled: Some(ino) }).await;
             if has_answered && core.locks.delegates.lock().get(ino) == Some(delegation) {
                 tracing::warn!(session = %delegate.id, inode = %ino, "a mount has answered a recall without returning the locks");
-                core.evict_in_background(delegate);
+                core.evict_in_background(delegate, Cause::new("it did not return the locks of a file").at(ino));
             }
         });
     }

@@ -6,10 +6,11 @@ use super::Lease;
 use super::leases::TICK;
 use super::lingering::Phase;
 use crate::service::core::Core;
+use crate::service::sessions::cause::Cause;
 use crate::service::sessions::session::Session;
 use holdfast_meta_client::remote::wire::Update;
 use holdfast_meta_core::lease::Using;
-use holdfast_meta_core::{SERVICE_SESSION, read, touches, traced};
+use holdfast_meta_core::{read, touches, traced};
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::meta::{Command, Expire, MetaResult};
 use holdfast_objstore_proto::{InodeId, SessionId};
@@ -30,6 +31,12 @@ impl Core {
         self.lingering.look(|sessions| sessions.contains(&id)) && self.leased_by_id(id).is_some_and(|(_, lease)| lease.is_lingering())
     }
 
+    pub(in crate::service) fn lingering_ids(&self) -> Vec<SessionId> {
+        let mut ids = self.lingering.look(|sessions| Vec::from_iter(sessions.iter().copied()));
+        ids.retain(|id| self.lingers(*id));
+        ids
+    }
+
     /// The sessions that linger, from the longest silent.
     fn all_lingering(&self) -> Vec<(Arc<Session>, Arc<Lease>)> {
         let mut all = Vec::from_iter(self.lingering.get().into_iter().filter_map(|id| self.leased_by_id(id)));
@@ -39,11 +46,11 @@ impl Core {
     }
 
     /// Evicts `holder` if it lingers. Returns whether its end has begun.
-    pub(crate) fn displace(self: &Arc<Self>, holder: SessionId, requester: SessionId) -> bool {
+    pub(crate) fn displace(self: &Arc<Self>, holder: SessionId, cause: Cause) -> bool {
         let Some((session, lease)) = self.leased_by_id(holder).filter(|(_, lease)| lease.is_lingering()) else { return false };
 
         // A command keeps running after its own mount has fallen silent.
-        let requester = self.leased_by_id(requester).map(|(_, lease)| lease);
+        let requester = cause.requester.and_then(|id| self.leased_by_id(id)).map(|(_, lease)| lease);
         if requester.as_ref().is_some_and(|lease| lease.is_silent()) {
             return session.is_over();
         }
@@ -56,14 +63,14 @@ impl Core {
             let reprieve = shared_outage.map(|outage| *pause.reprieve.get_or_insert(outage.end + lease.length()));
             if pause.phase == Phase::Lingering && reprieve.is_none_or(|end| end <= Instant::now()) && !session.is_over() {
                 failpoint::reached("meta.displaced");
-                self.evict_in_background(session.clone());
+                self.evict_in_background(session.clone(), cause);
             }
         });
         session.is_over()
     }
 
     /// Displaces each of the `holders` as soon as it lingers. Await it beside the wait for them.
-    pub(crate) async fn keep_displacing(self: &Arc<Self>, requester: SessionId, holders: impl Fn() -> Vec<SessionId>) -> Infallible {
+    pub(crate) async fn keep_displacing(self: &Arc<Self>, cause: Cause, holders: impl Fn() -> Vec<SessionId>) -> Infallible {
         loop {
             let changed = self.lingering.changed();
             if !self.has_lingering() {
@@ -72,7 +79,7 @@ impl Core {
             }
 
             for holder in holders() {
-                self.displace(holder, requester);
+                self.displace(holder, cause);
             }
             // A reprieve and the requester's own silence end without a signal.
             let _ = timeout(TICK, changed).await;
@@ -103,8 +110,8 @@ impl Core {
     }
 
     /// Displaces `holders`, and waits until those whose end has begun are gone.
-    async fn displace_all(self: &Arc<Self>, requester: SessionId, mut holders: Vec<SessionId>) {
-        holders.retain(|holder| self.displace(*holder, requester));
+    async fn displace_all(self: &Arc<Self>, cause: Cause, mut holders: Vec<SessionId>) {
+        holders.retain(|holder| self.displace(*holder, cause));
 
         tokio::select! {
             biased;
@@ -117,7 +124,7 @@ impl Core {
     pub(crate) async fn vacate_root(self: &Arc<Self>, root: InodeId) {
         let holders = self.opens.holders(root);
         if holders.iter().all(|holder| self.lingers(*holder)) {
-            self.displace_all(SERVICE_SESSION, holders).await;
+            self.displace_all(Cause::new("its bucket is being deleted or renamed"), holders).await;
         }
     }
 
@@ -129,12 +136,13 @@ impl Core {
 
         let holders = deleted.iter().map(|ino| self.opens.holders(*ino));
         let keepers = holders.filter(|holders| holders.iter().all(|holder| self.lingers(*holder))).flatten().collect();
-        self.displace_all(requester, keepers).await;
+        self.displace_all(Cause::new("it keeps a deleted file open, and a quota is exhausted").by(requester), keepers).await;
     }
 
     pub(crate) async fn make_room_for_session(self: &Arc<Self>) {
         if self.sessions.lock().len() >= self.config.sessions_max {
-            self.displace_all(SERVICE_SESSION, self.all_lingering().iter().take(1).map(|(session, _)| session.id).collect()).await;
+            let cause = Cause::new("the cluster has reached its limit of sessions");
+            self.displace_all(cause, self.all_lingering().iter().take(1).map(|(session, _)| session.id).collect()).await;
         }
     }
 
@@ -147,7 +155,7 @@ impl Core {
         let held = Vec::from_iter(self.all_lingering().iter().map(|(session, _)| (self.grants.lock().held_by(session.id), session.id)));
         let held_together: usize = held.iter().map(|(count, _)| count).sum();
         if let Some((_, largest)) = held.into_iter().max().filter(|_| held_together > self.config.leases.grants_max / 8) {
-            self.displace(largest, SERVICE_SESSION);
+            self.displace(largest, Cause::new("the table of delegations is crowded"));
         }
     }
 
@@ -165,7 +173,7 @@ impl Core {
 
         let has_far_more = |other: &Lease| other.pause.look(|pause| pause.credit_bytes / STARVED_PARTS > credit_bytes);
         if let Some((holder, _)) = lingering.iter().find(|(_, other)| has_far_more(other)) {
-            self.displace(holder.id, session.id);
+            self.displace(holder.id, Cause::new("another mount needs its space credit").by(session.id));
         }
     }
 
@@ -173,9 +181,11 @@ impl Core {
         for (holder, lease) in lingering {
             // The writer's claim that it writes a file counts only within its own buckets.
             let is_visible = |bucket| self.sessions.lock().get(&writer).is_some_and(|writer| writer.cache_scope().covers(bucket));
-            let is_at_risk = lease.pause.look(|pause| files.iter().any(|ino| pause.files_at_risk.contains(ino)));
-            if is_at_risk && lease.bucket().is_none_or(is_visible) {
-                self.displace(holder.id, writer);
+            let at_risk = lease.pause.look(|pause| files.iter().find(|ino| pause.files_at_risk.contains(ino)).copied());
+            if let Some(ino) = at_risk
+                && lease.bucket().is_none_or(is_visible)
+            {
+                self.displace(holder.id, Cause::new("another mount writes the same file").by(writer).at(ino));
             }
         }
     }
@@ -203,7 +213,8 @@ impl Core {
         let has_space = |(session, lease): &(Arc<Session>, Arc<Lease>)| {
             lease.pause.look(|pause| pause.credit_bytes > 0) || self.keeps_deleted_file(session.id)
         };
-        self.all_lingering().into_iter().find(has_space).is_some_and(|(session, _)| self.displace(session.id, SERVICE_SESSION))
+        let cause = Cause::new("a write needs the space that it holds");
+        self.all_lingering().into_iter().find(has_space).is_some_and(|(session, _)| self.displace(session.id, cause))
     }
 
     /// Takes the files out of a lifecycle step whose deletion would end a lingering session. A later pass finds them again.

@@ -10,6 +10,7 @@ use super::recalls::RecallQueue;
 use crate::service::Service;
 use crate::service::admin::buckets::is_system_name;
 use crate::service::core::Core;
+use crate::service::sessions::cause::Cause;
 use crate::service::sessions::session::Session;
 use holdfast_meta_client::Glimpsed;
 use holdfast_meta_client::locks::LockOutcome;
@@ -154,7 +155,7 @@ impl Service {
     /// Ends the remote sessions whose owner is `expelled`. Their calls fail at once. A mount's grants are freed when its lease ends.
     pub async fn evict_owners(&self, expelled: impl Fn(Peer) -> bool) {
         for (session, _) in self.core.all_leased().into_iter().filter(|(_, lease)| expelled(lease.peer())) {
-            self.core.evict_in_background(session);
+            self.core.evict_in_background(session, Cause::new("its token or its node was removed"));
         }
     }
 
@@ -350,13 +351,13 @@ impl Core {
             // Before the notices, which can end the grace period.
             updates.locks = self.update_locks(session, update).ok_or_else(|| {
                 tracing::warn!(session = %session.id, "invalid lock update");
-                self.evict_in_background(session.clone());
+                self.evict_in_background(session.clone(), Cause::new("it sent an invalid update of its locks"));
                 MetaError::Evicted
             })?;
             for notice in &update.notices {
                 if !self.apply_notice(session, lease, &mut updates, *notice)? {
                     tracing::warn!(session = %session.id, ?notice, "invalid reclaim");
-                    self.evict_in_background(session.clone());
+                    self.evict_in_background(session.clone(), Cause::new("it reclaimed a delegation that it cannot have"));
                     return Err(MetaError::Evicted);
                 }
             }

@@ -12,12 +12,14 @@
 use super::Lease;
 use super::leases::SILENT_AFTER;
 use crate::service::core::Core;
+use crate::service::sessions::cause::Cause;
 use crate::service::sessions::session::Session;
 use holdfast_meta_client::Glimpsed;
 use holdfast_meta_client::losses::{ContactAges, FILES_MAX, LostWrites};
-use holdfast_meta_client::remote::wire::{Callback, Missed, Presence, Renewal};
+use holdfast_meta_client::remote::wire::{ALL_REVOKED, Callback, Missed, Presence, Renewal};
 use holdfast_meta_core::lease::Using;
 use holdfast_objstore_base::failpoint;
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Command, LeaseChange, Lingering, MetaError, MetaResult};
 use std::collections::BTreeSet;
@@ -29,10 +31,6 @@ use tokio::time::Instant;
 
 /// The files in one mark. A full queue and its open files need far fewer.
 const MARKED_FILES_MAX: usize = 16_384;
-/// The revocations that fit into one reply. A session that would miss more is evicted.
-const REVOKED_MAX: usize = 1 << 17;
-/// Guesses stop revoking here, so that they leave room for the changes that programs make.
-const GUESSED_REVOCATIONS_MAX: usize = REVOKED_MAX / 8 * 7;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Phase {
@@ -70,11 +68,19 @@ impl Pause {
         self.number += 1;
     }
 
-    /// Records a revocation, if the session lingers and has fewer than `count_max`.
-    fn revoke(&mut self, ino: InodeId, stamp: u64, count_max: usize) -> bool {
-        let is_possible = self.phase == Phase::Lingering && self.revoked.len() < count_max;
-        self.revoked.extend(is_possible.then_some((ino, stamp)));
-        is_possible
+    /// Records a revocation, if the session lingers. Beyond `count_max` the mount must drop all, which it can from format level 10 on.
+    fn revoke(&mut self, ino: InodeId, stamp: u64, count_max: usize, level: FormatLevel) -> bool {
+        let is_full = self.revoked.len() >= count_max || self.revoked == [ALL_REVOKED];
+        if self.phase != Phase::Lingering || is_full && level < FormatLevel::V10 {
+            return false;
+        }
+
+        if is_full {
+            self.revoked = vec![ALL_REVOKED];
+        } else {
+            self.revoked.push((ino, stamp));
+        }
+        true
     }
 
     fn lost_files(&self) -> usize {
@@ -153,7 +159,9 @@ impl Core {
         if !self.lets_linger(session, lease) || lease.silence() >= lease.length().saturating_add(self.config.linger) {
             if lease.is_expired(lease.silence()) {
                 tracing::warn!(session = %session.id, client = %session.client, "lease expired");
-                self.evict_in_background(session.clone());
+                let has_lingered = lease.marked_files.get().is_some();
+                let reason = if has_lingered { "the leader changed during its pause" } else { "its lease has expired" };
+                self.evict_in_background(session.clone(), Cause::new(reason));
             }
             return;
         }
@@ -185,7 +193,9 @@ impl Core {
         let fits = files.len() <= MARKED_FILES_MAX;
         let change = LeaseChange::Linger(Lingering { files: files.clone() });
         if !fits || self.propose_own(Command::ChangeLease { session: session.id, change }).await.is_err() {
-            return self.evict_in_background(session);
+            let reason =
+                if fits { "its pause could not be recorded" } else { "its lease has expired with too many files open for writing" };
+            return self.evict_in_background(session, Cause::new(reason));
         }
 
         failpoint::reached("meta.lingering");
@@ -259,7 +269,7 @@ impl Core {
         let committed = self.propose_own(Command::ChangeLease { session: session.id, change: LeaseChange::Resume }).await;
         if committed.is_err() {
             // The mark may be gone, so nothing more may be revoked.
-            return self.evict_in_background(session);
+            return self.evict_in_background(session, Cause::new("the end of its pause could not be recorded"));
         }
 
         failpoint::reached("meta.resumed");
@@ -304,11 +314,11 @@ impl Core {
         }
 
         lease.pause.tell(|pause| {
-            let is_possible = pause.revoke(ino, stamp, REVOKED_MAX);
+            let is_possible = pause.revoke(ino, stamp, self.config.listed_revocations_max, self.config.level.get());
             if is_possible {
                 failpoint::reached("meta.revoked");
             } else if pause.phase == Phase::Lingering {
-                self.evict_in_background(session.clone());
+                self.evict_in_background(session.clone(), Cause::new("it has missed too many revocations").at(ino));
             }
             is_possible
         })
@@ -320,6 +330,8 @@ impl Core {
             return;
         }
 
+        // Guesses leave room in the list for the changes that programs make.
+        let count_max = self.config.listed_revocations_max / 8 * 7;
         for &ino in inos {
             let holds = self.grants.lock().table().holds_to_hint(ino, writer.id, Using::Write);
             for hold in holds.filter(|hold| hold.using == Using::Read) {
@@ -328,7 +340,7 @@ impl Core {
                 // No callback guards the hold, so the table stays locked from the check to the removal.
                 let mut rows = self.grants.lock();
                 let is_unchanged = rows.table().row(ino).hold(hold.session) == Some(&hold);
-                if is_unchanged && lease.pause.tell(|pause| pause.revoke(ino, hold.stamp, GUESSED_REVOCATIONS_MAX)) {
+                if is_unchanged && lease.pause.tell(|pause| pause.revoke(ino, hold.stamp, count_max, self.config.level.get())) {
                     failpoint::reached("meta.revoked_for_guess");
                     rows.answered(ino, hold.session, hold.stamp, None);
                 }
@@ -350,7 +362,9 @@ impl Core {
                 return false;
             }
             if is_affected || pause.lost_files() + loss.files.as_ref().map_or(0, Vec::len) > FILES_MAX {
-                self.evict_in_background(session.clone());
+                let reason =
+                    if is_affected { "it uses a file whose writes another mount has lost" } else { "it has missed too many loss reports" };
+                self.evict_in_background(session.clone(), Cause::new(reason));
                 return false;
             }
 

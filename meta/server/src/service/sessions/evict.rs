@@ -4,26 +4,30 @@
 //! change anything; its open orphans become free.
 //! What it leaves out: deciding that a session is dead (a recall's deadline or an expired lease does).
 
+use super::cause::Cause;
 use super::session::Session;
 use crate::service::core::Core;
 use crate::service::effects::Effect;
+use holdfast_meta_client::dismissals::Dismissals;
+use holdfast_meta_core::read;
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_base::failpoint;
-use holdfast_objstore_proto::meta::{Command, MetaError, Request};
+use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, Request};
 use std::sync::Arc;
 
 impl Core {
     /// Ends a session against its will: it learns of it at once, others get what it held when that is committed.
-    pub(crate) fn evict_in_background(self: &Arc<Self>, session: Arc<Session>) {
+    pub(crate) fn evict_in_background(self: &Arc<Self>, session: Arc<Session>, cause: Cause) {
         if self.check_term().is_ok() && session.end() {
             let core = self.clone();
-            self.runtime.spawn(async move { core.evict(&session).await });
+            self.runtime.spawn(async move { core.evict(&session, cause).await });
         }
     }
 
-    pub(crate) async fn evict(self: &Arc<Self>, session: &Arc<Session>) {
+    pub(crate) async fn evict(self: &Arc<Self>, session: &Arc<Session>, cause: Cause) {
         failpoint::reached("meta.evicted");
-        tracing::warn!(session = %session.id, client = %session.client, "session evicted");
+        self.log_eviction(session, cause);
         self.metrics.evictions.inc();
         session.writes.report(session.events.files_being_written());
         session.events.evicted();
@@ -37,6 +41,17 @@ impl Core {
         }
         self.report_possible_loss(session).await;
         self.commit_end(session).await;
+    }
+
+    /// Keeps the closed files of a remote mount from returning by themselves. Call it before an operator's eviction.
+    pub(crate) async fn record_dismissal(&self, session: &Session) -> MetaResult<()> {
+        let bucket = session.lease.as_ref().and_then(|lease| lease.bucket());
+        let Some(bucket) = bucket.filter(|_| self.config.level.allows(FormatLevel::V10)) else { return Ok(()) };
+        let Some(bucket) = self.view_applied(|kv| read::bucket_by_id(kv, bucket).map(Ok))? else { return Ok(()) };
+
+        let _one_at_a_time = self.dismissing.lock().await;
+        let earlier = Dismissals::of(&self.view_applied(|kv| read::xattrs(kv, bucket.root))?);
+        self.propose_own(Command::SetXattr(earlier.adding(bucket.root, session.id))).await.map(drop)
     }
 
     /// Ends a session that says it has dropped uncommitted writes. Cancel-safe.

@@ -1,5 +1,6 @@
 //! One session's view of the service, by function call.
 
+use super::cause::Cause;
 use super::session::Session;
 use crate::service::core::Core;
 use crate::service::errors::state_error;
@@ -227,7 +228,7 @@ impl Meta for Local {
             return Box::pin(work);
         }
         self.core.unless_overdue(work, || {
-            self.core.evict_in_background(self.session.clone());
+            self.core.evict_in_background(self.session.clone(), Cause::new("the metadata log was unavailable for too long"));
             Err(MetaError::Evicted)
         })
     }

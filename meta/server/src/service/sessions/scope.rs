@@ -3,6 +3,7 @@
 //! Every match is exhaustive, so a new call, command or notice needs a decision here. A check runs before the call waits for anything.
 //! Its result still holds afterwards, because an inode never changes its bucket and an id that others may yet use is refused.
 
+use super::cause::Cause;
 use super::session::Session;
 use crate::service::Service;
 use crate::service::admin::buckets::is_system_name;
@@ -302,7 +303,8 @@ impl Core {
         let rank = |session: &Session| session.scope().map_or(2, |scope| u8::from(!scope.read_only));
         let sessions = Vec::from_iter(rivals.into_iter().filter_map(|id| self.sessions.lock().get(&id).cloned()));
         let losers = sessions.into_iter().filter(|rival| rank(rival) < rank(claimant));
-        losers.inspect(|loser| self.evict_in_background(loser.clone())).map(|loser| loser.id).collect()
+        let cause = Cause::new("a client with more rights has reclaimed its delegation").by(claimant.id);
+        losers.inspect(|loser| self.evict_in_background(loser.clone(), cause)).map(|loser| loser.id).collect()
     }
 
     pub(crate) fn permits_lock(&self, session: &Session, lock: &Lock) -> MetaResult<bool> {

@@ -3,6 +3,7 @@
 //! The predecessor's end is committed first, so none of its commands can apply afterwards. Nobody else can get a lock or a delegation
 //! in between: either the predecessor holds it, or the predecessor has not reclaimed and its bucket is in the grace period.
 
+use super::cause::Cause;
 use super::losses::Afterwards;
 use super::session::Session;
 use crate::service::core::Core;
@@ -59,7 +60,7 @@ impl Core {
         let claims = if is_unreclaimed { self.safe_claims(&predecessor, bucket, &takeover.inodes).await? } else { Vec::new() };
         if its_lease.has_missed_news() {
             // The kernel may have kept what was revoked.
-            self.evict_in_background(predecessor.clone());
+            self.evict_in_background(predecessor.clone(), Cause::new("its process was replaced during a pause"));
         }
         if !predecessor.end() {
             return Err(MetaError::Stale);
