@@ -68,6 +68,7 @@ const FUZZED: &[(&str, &[&str])] = &[
     ("meta/etcd/src/format.rs", &["etcd_value"]),
     ("fs/vfs/src/ledger.rs", &["mount_ledger"]),
     ("fs/vfs/src/ledger/record.rs", &["mount_ledger"]),
+    ("fs/vfs/src/returning/archive.rs", &["mount_archive"]),
     ("fs/fuse/src/options.rs", &["mount_options"]),
     ("objstore/proto/src/topology.rs", &["container_text", "cluster_message"]),
     ("objstore/proto/src/parity.rs", &["mount_options", "shard_request"]),

@@ -6,8 +6,8 @@ const DAEMON: &str = "fs/daemon/src/";
 const MOUNT: &str = "fs/vfs/src/";
 /// These modules hold each part's settings, and its state of one inode or handle. They may name that state, but no part.
 const MOUNT_STATE: [&str; 3] = ["handle", "inode", "types"];
-const MOUNT_PARTS: [&str; 11] =
-    ["Tables", "Garbage", "Losses", "Kernel", "Delegations", "Reader", "Writer", "Commits", "Recalls", "Names", "Vfs"];
+const MOUNT_PARTS: [&str; 12] =
+    ["Tables", "Garbage", "Losses", "Kernel", "Returns", "Delegations", "Reader", "Writer", "Commits", "Recalls", "Names", "Vfs"];
 
 /// Words and single punctuation marks, without line comments and the contents of string literals.
 pub fn tokens(mut text: &str) -> Vec<&str> {

@@ -123,7 +123,7 @@ impl Mounter {
             let dir = dir.join(share.to_string());
             request.arguments.extend([format!("--cache-dir={}", dir.display()), format!("--cache-size={}", size / count)]);
         }
-        let mount = Mount::spawn(self.program.path(), &request, share);
+        let mount = Mount::spawn(self.program.path(), &request, share, &self.options.state);
         let mount = mount.map_err(|error| Status::internal(format!("cannot run {}: {error}", self.program.path().display())))?;
         mounts.insert(request.volume_id, mount.clone());
         Ok(mount)

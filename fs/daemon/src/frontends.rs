@@ -26,6 +26,8 @@ pub(crate) struct Backend {
     pub fuse: holdfast_fs_fuse::Metrics,
     pub supervisor: Option<Arc<crate::supervision::Supervisor>>,
     pub recovery: Arc<mount::stopped::Recovery>,
+    /// `None` in a single process, whose mounts have no lease.
+    pub archives: Option<mount::archives::ArchiveDirectory>,
 }
 
 impl Backend {

@@ -395,6 +395,9 @@ impl Process {
             fuse: Default::default(),
             supervisor,
             recovery: mount::stopped::Recovery::new(loss),
+            archives: mode
+                .member()
+                .map(|_| mount::archives::ArchiveDirectory::new(storage.layout.cluster, None, storage.osds.encryption.clone())),
         };
 
         backend.register_latencies(node.registry.lock().sub_registry_with_prefix("holdfast"));

@@ -18,8 +18,21 @@ pub const TARGETS: &[Target] = &[
     Target { name: "fuse_init", samples: inits, body: init },
     Target { name: "fuse_dirents", samples: dirents, body: dirent },
     Target { name: "mount_ledger", samples: ledgers, body: ledger },
+    Target { name: "mount_archive", samples: archives, body: archive },
     Target { name: "mount_options", samples: options, body: option },
 ];
+
+fn archives() -> Vec<Vec<u8>> {
+    let mut archive = Vec::new();
+    holdfast_fs_vfs::Rescue::sample().write_archive(&mut archive).expect("memory takes every write");
+    vec![archive]
+}
+
+fn archive(bytes: &[u8]) {
+    if let Ok(rescue) = holdfast_fs_vfs::Rescue::read_archive(bytes) {
+        assert_eq!(holdfast_fs_vfs::Rescue::read_paths(bytes).ok(), Some(rescue.paths()));
+    }
+}
 
 fn ledgers() -> Vec<Vec<u8>> {
     let memory = Arc::new(Vec::from_iter((0..128).map(|_| AtomicU64::new(0))));

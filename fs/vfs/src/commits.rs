@@ -93,8 +93,10 @@ impl Commits {
             locked[1].1.namespace.note_unlink_in_stall();
         }
         let is_large = !is_step && locked[0].1.data.unstored_bytes() > CHUNK_BYTES;
+        let change = step.as_ref().filter(|_| self.tables.config.archives.is_some()).map(|step| step.change.clone());
         let entry = Entry { step, inodes, is_large, writes: locked[0].1.data.attr_changes(), queued_at: self.tables.boot_time() };
         let (number, needs_task) = s.queue.push(entry);
+        self.delegations.returns.note_entry(number, change, locked);
         for (inode, st) in locked {
             st.note_unsynced(&self.tables.config.ledger, inode.ino);
             st.namespace.enqueued(number, self.delegations.next_change(), changes_names);

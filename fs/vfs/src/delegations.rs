@@ -23,6 +23,7 @@ use crate::garbage::Garbage;
 use crate::kernel::Kernel;
 use crate::ledger::Note;
 use crate::losses::Losses;
+use crate::returning::Returns;
 use crate::tables::Tables;
 use crate::tables::session::{Session, WAIT, unexpected};
 use crate::types::{Error, Result};
@@ -40,10 +41,9 @@ pub(crate) struct Delegations {
     garbage: Arc<Garbage>,
     losses: Arc<Losses>,
     kernel: Arc<Kernel>,
+    pub returns: Arc<Returns>,
     /// Rung after the session is replaced, and after `refused` is set.
     session_changed: Notify,
-    /// Held from the end of a session until its losses are recorded. It is locked before everything else.
-    evicting: Mutex<()>,
     /// The cluster refuses a new session, so operations fail without waiting for one.
     refused: AtomicBool,
     /// Takes the generation of each evicted session to the task that opens the next one.
@@ -66,6 +66,7 @@ impl Delegations {
         garbage: &Arc<Garbage>,
         losses: &Arc<Losses>,
         kernel: &Arc<Kernel>,
+        returns: Arc<Returns>,
         evictions: UnboundedSender<u64>,
         note: Note,
     ) -> Arc<Self> {
@@ -74,8 +75,8 @@ impl Delegations {
             garbage: garbage.clone(),
             losses: losses.clone(),
             kernel: kernel.clone(),
+            returns,
             session_changed: Notify::new(),
-            evicting: Mutex::default(),
             refused: AtomicBool::new(false),
             evictions,
             recent: Mutex::default(),

@@ -102,6 +102,14 @@ impl ErrorLog {
         }
     }
 
+    /// The writes of the error number `seq` have arrived after all. A handle that was open at that time still reports it.
+    pub(crate) fn withdraw(&mut self, seq: u64) {
+        if self.seq == seq {
+            self.unseen = false;
+            self.set_reads(Reads::Allowed);
+        }
+    }
+
     /// Whether the log must outlive its inode.
     pub(crate) fn is_pending(&self) -> bool {
         self.unseen || self.reads == Reads::Refused
@@ -206,6 +214,12 @@ impl Unheard {
     }
 
     /// The file is known again.
+    pub fn withdraw(&mut self, ino: InodeId, seq: u64) {
+        if self.files.get(&ino).is_some_and(|errors| errors.seq == seq) {
+            self.files.remove(&ino);
+        }
+    }
+
     pub fn take(&mut self, ino: InodeId) -> Option<ErrorLog> {
         self.files.remove(&ino)
     }

@@ -18,6 +18,7 @@ use crate::kernel::KernelCache;
 use crate::ledger::record::Record;
 use crate::ledger::{Ledger, Note};
 use crate::names::InodeNames;
+use crate::returning::Track;
 use crate::types::{FileAttr, NodeId};
 use holdfast_objstore_proto::meta::{Attr, Kind, ProjectId};
 use holdfast_objstore_proto::{InodeId, StripeMeta};
@@ -68,6 +69,7 @@ pub struct State {
     pub(crate) namespace: InodeNames,
     pub(crate) kernel: KernelCache,
     pub(crate) session: SessionHold,
+    pub(crate) track: Track,
 }
 
 impl Inode {

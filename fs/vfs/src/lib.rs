@@ -28,6 +28,8 @@ mod losses;
 
 mod kernel;
 
+mod returning;
+
 mod delegations;
 
 mod data;
@@ -44,6 +46,7 @@ pub use delegations::locks;
 pub use loss::{Cause, Loss};
 pub use losses::paths::LostPaths;
 pub use metrics::Metrics;
+pub use returning::{Archives, Origin, Rescue};
 pub use types::*;
 pub use vfs::Vfs;
 pub use vfs::behind::BehindMount;

@@ -8,6 +8,7 @@ pub(crate) mod paths;
 mod stop;
 mod successors;
 mod unreadable;
+pub(crate) mod withdrawal;
 
 use crate::error_log::ErrorLog;
 use crate::inode::{Inode, State};
@@ -21,13 +22,15 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
 pub(crate) struct Losses {
     tables: Arc<Tables>,
     pub loss_counter: LossCounter,
+    /// Those of the counted losses whose files have returned.
+    withdrawn: AtomicU64,
     pub stop: stop::Stop,
     incomplete: incomplete::Incomplete,
     authors: authors::Authors,
@@ -44,6 +47,7 @@ impl Losses {
         Arc::new(Self {
             tables: tables.clone(),
             loss_counter: LossCounter::new(tables.metrics().vfs_write_errors.clone(), tables.config.ledger.clone()),
+            withdrawn: AtomicU64::new(0),
             stop: Default::default(),
             incomplete: Default::default(),
             authors: Default::default(),
@@ -63,11 +67,13 @@ pub(crate) struct LossCounter {
     metric: Counter,
     latest: Arc<Mutex<Option<Instant>>>,
     pub ledger: Ledger,
+    /// Held from the end of a session until its losses are recorded. It is locked before everything else.
+    pub evicting: Arc<Mutex<()>>,
 }
 
 impl LossCounter {
     pub fn new(metric: Counter, ledger: Ledger) -> Self {
-        Self { own: Counter::default(), metric, latest: Arc::default(), ledger }
+        Self { own: Counter::default(), metric, latest: Arc::default(), ledger, evicting: Arc::default() }
     }
 
     pub fn count(&self) {
@@ -80,7 +86,7 @@ impl LossCounter {
 impl Losses {
     /// How often this mount has lost changes that it had accepted. An eviction counts once per file or directory.
     pub fn dropped_writes(&self) -> u64 {
-        self.loss_counter.own.get()
+        self.loss_counter.own.get().saturating_sub(self.withdrawn.load(Ordering::Relaxed))
     }
 
     /// While this is set, the sync of an ordinary user fails.

@@ -496,6 +496,10 @@ pub struct Config {
     pub stops_after_eviction: bool,
     /// After an eviction, a thread that had closed a lost file gets an error from its next change.
     pub reports_to_authors: bool,
+    /// Where a remote mount saves the closed files that its session could not commit. Without it, they are lost.
+    pub archives: Option<std::sync::Arc<dyn crate::returning::Archives>>,
+    /// A bug that the simulator plants: files return although another client has changed them.
+    pub returns_unchecked: bool,
     /// Where the mount records what its next process needs.
     pub ledger: crate::ledger::Ledger,
     /// What the previous process has left. [`Vfs::take_over`](crate::Vfs::take_over) must follow.
@@ -538,6 +542,8 @@ impl Default for Config {
             stops_after_crash: false,
             stops_after_eviction: false,
             reports_to_authors: false,
+            archives: None,
+            returns_unchecked: false,
             ledger: Default::default(),
             legacy: None,
         }

@@ -29,6 +29,7 @@ use crate::ledger::{Note, Record};
 use crate::losses::Losses;
 use crate::names::Names;
 use crate::recalls::Recalls;
+use crate::returning::Returns;
 use crate::tables::session::Session;
 use crate::tables::{Start, Tables};
 use crate::types::{Config, ConnectError, Error, KernelNotify, Result};
@@ -109,6 +110,11 @@ impl Vfs {
         }
         events.attach(&vfs, &session);
         vfs.start_write_back();
+
+        Box::pin(vfs.delegations.returns.claim_archives()).await;
+        if legacy.is_none() {
+            vfs.delegations.returns.await_returns().await;
+        }
         Ok(vfs)
     }
 
@@ -129,7 +135,8 @@ impl Vfs {
         let garbage = Garbage::new(&tables);
         let losses = Losses::new(&tables);
         let kernel = Kernel::new(&tables, &losses);
-        let delegations = Delegations::new(&tables, &garbage, &losses, &kernel, evictions, note);
+        let returns = Returns::new(&tables, &losses, service.clone());
+        let delegations = Delegations::new(&tables, &garbage, &losses, &kernel, returns, evictions, note);
         let reader = Reader::new(&tables, &kernel, &delegations, group.maps.clone(), group.blocks.clone());
         let writer = Writer::new(&tables, &garbage, &losses, &delegations, &reader, group.writers.clone());
         tables.objects.admission().add_buffers(Arc::<Writer>::downgrade(&writer));
@@ -210,10 +217,22 @@ impl Vfs {
         self.tables.is_shut_down.store(true, Ordering::SeqCst);
         let session = self.tables.current_session();
         let has_lost_writes = self.commits.has_unsynced();
-        if session.end() {
+        if self.delegations.end_for_stop(&session).await {
             if has_lost_writes { session.meta.abandon_session().await } else { session.meta.close_session().await }
         }
         synced
+    }
+
+    /// For a stop that has given up on the cluster. Ends the session here, and saves its closed files in an archive.
+    pub async fn save_closed_files(&self) {
+        self.tables.stopping.store(true, Ordering::Release);
+        self.tables.is_shut_down.store(true, Ordering::SeqCst);
+        self.delegations.end_for_stop(&self.tables.current_session()).await;
+    }
+
+    /// The closed files that only this process has, because their archive could not be saved.
+    pub fn unsaved_paths(&self) -> Vec<String> {
+        self.delegations.returns.unsaved_paths()
     }
 
     /// One look at the clock: writes back and publishes what is old. Done in the background twice a second; tests with a clock of their own call it.

@@ -23,7 +23,7 @@ impl Dismissals {
     /// `xattrs` are those of a bucket's root.
     pub fn of(xattrs: &Xattrs) -> Self {
         let value = xattrs.get(ATTRIBUTE).map_or(&[][..], |value| &value[..]);
-        let mut words = value.as_chunks().0.iter().map(|word| u64::from_le_bytes(*word));
+        let mut words = value.as_chunks::<8>().0.iter().map(|word| u64::from_le_bytes(*word));
 
         Self { through: words.next().unwrap_or(0), listed: words.collect() }
     }

@@ -30,7 +30,7 @@ fn table(json: &Value, all: bool) -> anyhow::Result<String> {
     // A remote mount may not know the health.
     let mut lines = vec![("health", text(&json["health"]))];
     lines.extend(cause_lines(&status, all));
-    lines.extend(dropped_writes(s).chain(awaiting_space(s)).map(|warning| ("warning", warning)));
+    lines.extend(dropped_writes(s).chain(archives(s)).chain(awaiting_space(s)).map(|warning| ("warning", warning)));
     lines.extend(unsafe_exports(s).map(|warning| ("warning", warning)));
     lines.extend(if is_remote_mount { mount_lines(&status) } else { cluster_lines(&status) });
     lines.extend(sync_lines(s).map(|line| ("sync", line)));
@@ -268,13 +268,31 @@ fn dropped_writes(status: &Value) -> impl Iterator<Item = String> {
 }
 
 fn lost_paths(entry: &Value) -> Option<String> {
+    Some(format!("; its last eviction lost changes of {}", some_paths(&entry["lost_paths"], &entry["lost_count"])?))
+}
+
+fn archives(status: &Value) -> impl Iterator<Item = String> {
+    items(&status["archives"]).map(|entry| {
+        let paths = some_paths(&entry["paths"], &entry["count"]).unwrap_or_default();
+        match (entry["archive"].as_str().map(printable), entry["error"].as_str()) {
+            (None, _) => format!("closed files are only in this mount's memory, because their archive cannot be saved: {paths}"),
+            (Some(archive), Some(error)) => format!("{archive} may have closed files, but cannot be read: {}", printable(error)),
+            (Some(archive), None) if entry["may_return"] == true => {
+                format!("closed files wait in {archive} for a mount with their bucket, subdirectory and token: {paths}")
+            }
+            (Some(archive), None) => format!("closed files could not return, and are in {archive}; unpack and remove it: {paths}"),
+        }
+    })
+}
+
+fn some_paths(paths: &Value, count: &Value) -> Option<String> {
     const SHOWN_MAX: usize = 10;
-    let count = entry["lost_count"].as_u64().filter(|count| *count > 0)?;
-    let paths = Vec::from_iter(items(&entry["lost_paths"]).take(SHOWN_MAX).filter_map(Value::as_str).map(printable));
+    let count = count.as_u64().filter(|count| *count > 0)?;
+    let paths = Vec::from_iter(items(paths).take(SHOWN_MAX).filter_map(Value::as_str).map(printable));
 
     let further = count.saturating_sub(paths.len() as u64);
     let rest = if further > 0 { format!(" and {further} more") } else { String::new() };
-    Some(format!("; its last eviction lost changes of {}{rest}", paths.join(", ")))
+    Some(format!("{}{rest}", paths.join(", ")))
 }
 
 fn awaiting_space(status: &Value) -> impl Iterator<Item = String> {

@@ -47,11 +47,13 @@ struct Progress {
 }
 
 impl Mount {
-    pub fn spawn(program: &Path, request: &wire::Start, share: u64) -> io::Result<Arc<Mount>> {
+    pub fn spawn(program: &Path, request: &wire::Start, share: u64, state: &Path) -> io::Result<Arc<Mount>> {
         let (log, writer) = io::pipe()?;
         let log = pipe::Receiver::from_owned_fd(log.into())?;
         let mut command = Command::new(program);
         command.arg("mount").args(&request.arguments).stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer).process_group(0);
+        // The container's own files end with it.
+        command.env("HOLDFAST_ARCHIVE_DIR", std::path::absolute(state.join("archives"))?);
         let child = command.spawn()?;
         let group = child.id().and_then(|id| id.try_into().ok()).ok_or_else(|| io::Error::other("the process has no id"))?;
         let (report, progress) = watch::channel(Progress::default());

@@ -52,6 +52,7 @@ impl Control for Cluster {
                 let point = mounts.iter().find(|mount| bucket["name"] == mount.bucket).map(|mount| mount.point.display().to_string());
                 merge(bucket, json!({ "mount": point }));
             }
+            document["archives"] = crate::frontends::mount::archives::status(&self.mounts.backend, &mounts).await;
             crate::frontends::mount::stopped::add_status(&mut document, &mounts);
             document
         })

@@ -2,6 +2,7 @@
 
 mod access_times;
 pub mod added;
+pub(crate) mod archives;
 mod code;
 pub(crate) mod restart;
 pub mod stopped;
@@ -285,6 +286,7 @@ impl Opened {
             snapshot: options.snapshot.clone().map(Bytes::from),
             ledger: ledger.clone().map_or_else(Ledger::default, |memory| Ledger::new(memory)),
             legacy,
+            archives: backend.archives.clone().map(|archives| Arc::new(archives) as _),
             ..config
         };
 
@@ -475,7 +477,7 @@ impl Server {
 
     /// Drains and unmounts. It gives up when a networked cluster stays unavailable.
     pub async fn stop(mut self) -> anyhow::Result<()> {
-        let runtime = self.mount.runtime.clone();
+        let (runtime, vfs) = (self.mount.runtime.clone(), self.mount.vfs.clone());
         let stopping = runtime.spawn(async move {
             let Some(cluster) = self.cluster.clone() else { return self.drain().await };
             let (vfs, mut waits) = (self.mount.vfs.clone(), 0);
@@ -491,7 +493,12 @@ impl Server {
                 () = stalled(vfs.stop_timeout() + 2 * DETACHED_MAX, Duration::from_secs(1), remaining) => self.abandon(UNAVAILABLE).await,
             }
         });
-        stopping.await.context("the data thread ended")?
+        let stopped = stopping.await.context("the data thread ended")?;
+
+        if stopped.is_err() && vfs.is_leased() {
+            runtime.spawn(async move { vfs.save_closed_files().await }).await.context("the data thread ended")?;
+        }
+        stopped
     }
 
     async fn drain(&mut self) -> anyhow::Result<()> {

@@ -8,6 +8,7 @@ use crate::admin::slow;
 use crate::admin::{page, server};
 use crate::api;
 use crate::frontends::Backend;
+use crate::frontends::mount::archives::{self, ArchiveDirectory};
 use crate::frontends::mount::restart::{self, Inherited};
 use crate::frontends::mount::{self, Mount, stopped};
 use crate::node::rates::History;
@@ -230,6 +231,7 @@ impl Connection {
             fuse: Default::default(),
             supervisor,
             recovery: stopped::Recovery::new(loss),
+            archives: Some(ArchiveDirectory::new(token.cluster, Some(token.id), encryption.clone())),
         };
         backend.register_latencies(&mut registry);
         Ok(Connection {
@@ -425,6 +427,7 @@ impl Control for MountControl {
             cache::add_status(&mut document, &mut verdict, &objects);
             verdict.add("", self.encryption.conditions(None).await);
             verdict.add("", service_record::conditions());
+            document["archives"] = archives::status(&self.backend, std::slice::from_ref(&mount)).await;
             status::merge(&mut document, json!(verdict));
 
             let (space, leader) = (Space::usable(&objects, self.mount.vfs.bucket().code), leader.and_then(|id| map.nodes.get(&id)));

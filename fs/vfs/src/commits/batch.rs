@@ -9,7 +9,7 @@ use crate::commits::Commits;
 use crate::data::publish::Snapshot;
 use crate::data::shared::Shared;
 use crate::inode::Inode;
-use crate::tables::queue::Entry;
+use crate::tables::queue::{Entry, encoded_bytes};
 use crate::tables::session::Session;
 use futures::future::join_all;
 use holdfast_meta_client::QUIET_NS;
@@ -96,16 +96,18 @@ impl Commits {
             steps.extend(entry.written_file().and_then(|file| publishes.remove(&file.ino)));
             steps.extend(entry.step.map(|step| keep_later_writes(step, &entry.inodes[0], entry.writes)));
         }
+        // The rescue of closed files needs the flights in `shared`, so the session ends before they are dropped.
+        let end_session = |_: &MetaError| self.delegations.evicted(s.generation);
         while let Some(first) = steps.first() {
             if let Some(ino) = first.change.replacement() {
-                Box::pin(self.finish_replacement(s, &inodes[&ino], &mut snapshots, &mut shared)).await?;
+                Box::pin(self.finish_replacement(s, &inodes[&ino], &mut snapshots, &mut shared)).await.inspect_err(end_session)?;
             }
             let is_ready =
                 |ino, is_carried| is_whole(&inodes[&ino]) && (is_carried || !snapshots.contains_key(&ino) && !shared.contains(ino));
             let len = command_len(&steps, is_ready);
             let cut = first_cut(&steps[..len], &inodes);
             let rest = steps.split_off(cut.map_or(len, |(index, _)| index + 1));
-            steps = self.submit_batch(s, steps, &inodes, &mut snapshots, &mut shared).await?;
+            steps = self.submit_batch(s, steps, &inodes, &mut snapshots, &mut shared).await.inspect_err(end_session)?;
             if let Some((_, file)) = cut.filter(|_| steps.is_empty()) {
                 let is_published = Box::pin(self.publish_rest(s, file, snapshots.remove(&file.ino))).await;
                 if !is_published {
@@ -120,6 +122,7 @@ impl Commits {
         dirty.values().for_each(|file| file.state.lock().data.end_publish());
         drop(order);
 
+        self.delegations.returns.note_commit(s, last);
         inodes.values().for_each(|inode| self.dequeued(s, inode, last, dirty.contains_key(&inode.ino)));
         self.writer.forget_pressable();
         Ok(None)
@@ -284,19 +287,6 @@ fn keep_later_writes(mut step: Step, subject: &Inode, writes: u64) -> Step {
     step
 }
 
-/// An upper bound on a step's encoded size.
-fn encoded_bytes(step: &Step) -> usize {
-    640 + match &step.change {
-        Change::Create { target, .. } | Change::CreateClaimed { target, .. } => target.len(),
-        Change::SetXattr(change) => change.value.as_ref().map_or(0, |value| value.len()),
-        Change::Publish(publish) => {
-            let stripes: usize = publish.stripes.iter().map(|stripe| 64 + 3 * stripe.osds.len()).sum();
-            40 * publish.extents.len() + stripes + publish.inline.iter().map(|inline| 32 + inline.data.len()).sum::<usize>()
-        }
-        _ => 0,
-    }
-}
-
 /// Whether the file's latest snapshot has all of its data.
 fn is_whole(file: &Inode) -> bool {
     let st = file.state.lock();
@@ -314,7 +304,7 @@ fn first_cut<'a>(steps: &[Step], inodes: &'a Inodes) -> Option<(usize, &'a Inode
 fn command_len(steps: &[Step], is_ready: impl Fn(InodeId, bool) -> bool) -> usize {
     let mut bytes = 0;
     for (index, step) in steps.iter().enumerate() {
-        bytes += encoded_bytes(step);
+        bytes += encoded_bytes(&step.change);
         let is_carried =
             |ino| steps[..index].iter().rev().any(|step| matches!(&step.change, Change::Publish(publish) if publish.ino == ino));
         let waits = step.change.replacement().is_some_and(|ino| !is_ready(ino, is_carried(ino)));

@@ -14,6 +14,8 @@ impl State {
 
     /// Takes what a Publish determines. The other attributes may have queued changes.
     pub fn absorb_published(&mut self, attr: &Attr) {
+        self.track.note_publish(attr.change);
+
         let Some(own) = self.attr.as_mut().or_else(|| self.session.shared_attr_mut()) else { return };
         (own.number, own.mapped, own.change) = (attr.number, attr.mapped, own.change.max(attr.change));
         own.flags = own.flags.without(InodeFlags::CAPABILITY);

@@ -8,6 +8,7 @@ use crate::data::publish::Snapshot;
 use crate::data::writeback::{Departed, Put};
 use crate::data::{FileData, Writer};
 use crate::inode::{Inode, State};
+use crate::returning::{Contents, KeptFile};
 use crate::tables::session::Session;
 use bytes::Bytes;
 use holdfast_objstore_client::space::Claim;
@@ -104,6 +105,22 @@ pub(super) fn relocated(extent: Extent, stripes: &[Arc<StripeMeta>]) -> impl Ite
     })
 }
 
+/// Lays `bytes` over the disjoint `pieces`.
+fn lay(pieces: &mut BTreeMap<u64, Bytes>, offset: u64, bytes: Bytes) {
+    let end = offset + bytes.len() as u64;
+    for cut in [offset, end] {
+        if let Some((&start, piece)) = pieces.range_mut(..cut).next_back()
+            && start + piece.len() as u64 > cut
+        {
+            let tail = piece.split_off((cut - start) as usize);
+            pieces.insert(cut, tail);
+        }
+    }
+
+    pieces.extract_if(offset..end, |_, _| true).for_each(drop);
+    pieces.extend((offset < end).then_some((offset, bytes)));
+}
+
 impl FileData {
     pub(super) fn keeps_bytes(&self) -> bool {
         self.keeping.mode == Mode::Kept
@@ -129,6 +146,27 @@ impl FileData {
         self.keeping = Keeping::default();
     }
 
+    /// All uncommitted bytes by their offset. `None` if some are only on the OSDs.
+    fn take_pieces(&mut self) -> Option<BTreeMap<u64, Bytes>> {
+        let (unpublished, mut pieces) = (&self.unpublished, BTreeMap::new());
+        for (mut offset, place) in unpublished.pending.iter() {
+            let stripe = match &place.inline {
+                Some(inline) => std::slice::from_ref(&inline.data),
+                None => &unpublished.kept.get(place.stripe.id)?.data,
+            };
+            for part in slice(stripe, place.stripe_offset as usize, place.len as usize) {
+                offset += part.len() as u64;
+                lay(&mut pieces, offset - part.len() as u64, part);
+            }
+        }
+
+        for seq in Vec::from_iter(unpublished.flights_down()).into_iter().rev() {
+            unpublished.flight_overlaps(seq, 0..u64::MAX).into_iter().for_each(|(offset, bytes)| lay(&mut pieces, offset, bytes));
+        }
+        self.pages.take_all().into_iter().for_each(|run| lay(&mut pieces, run.offset, run.data));
+        Some(pieces)
+    }
+
     pub fn note_close_result(&mut self, has_failed: bool) {
         self.keeping.has_failed_close = has_failed;
     }
@@ -152,6 +190,26 @@ impl State {
     /// Whether no close has relied on the kept bytes.
     fn may_stop_keeping(&self) -> bool {
         self.is_nameless() || self.writers > 0 && self.data.keeping.closed_at != Some(self.data.attr_changes)
+    }
+
+    /// Takes the uncommitted bytes for a rescue. The session has ended.
+    pub(crate) fn take_contents(&mut self) -> Contents {
+        let Keeping { mode, has_replaced, closed_at, has_failed_close } = self.data.keeping;
+        let is_unchanged = closed_at == Some(self.data.attr_changes);
+        if !self.has_dirty_data() && (mode == Mode::Older || self.data.committed_size > 0) {
+            return Contents::Clean;
+        }
+
+        // The release follows the close by a moment. A shell also closes a copy of the descriptor before the first write.
+        let is_finished = self.writers == 0 || is_unchanged && self.size() > 0;
+        let is_whole = mode == Mode::Kept && is_finished && !self.data.dropped_data && self.attr.is_some();
+        let Some(pieces) = is_whole.then(|| self.data.take_pieces()).flatten() else {
+            let is_update = mode == Mode::Older || has_replaced || self.updated_ns() > 0 && self.data.committed_size > 0;
+            return if is_update { Contents::Update } else { Contents::Unfinished };
+        };
+
+        let is_closed = self.writers == 0 && !has_failed_close;
+        Contents::Kept(KeptFile { size: self.size(), committed_size: self.data.committed_size, pieces, is_closed, has_replaced })
     }
 
     /// Memory is short.

@@ -309,6 +309,7 @@ impl Writer {
                     let consumed = matches!(e, MetaError::NoSpace).then_some(snap.number);
                     let refused = refused(&e);
                     let e = self.delegations.meta_error(s, e);
+                    self.delegations.await_recorded_losses(s);
                     if refused && snap.fresh {
                         self.garbage.bury(stripes);
                     }

@@ -183,6 +183,9 @@ impl Drop for Departed {
         if self.landed {
             return;
         }
+        // Another thread may be about to rescue these bytes.
+        self.losses.iter().for_each(|losses| drop(losses.evicting.lock()));
+
         let mut st = self.inode.state.lock();
         let lost = st.data.unpublished.live_ranges(self.seq);
         // What an eviction took has been recorded with it.

@@ -22,7 +22,7 @@ impl Delegations {
             return;
         }
 
-        let _evicting = self.evicting.lock();
+        let _evicting = self.losses.loss_counter.evicting.lock();
         if !old.end() {
             return;
         }
@@ -39,10 +39,9 @@ impl Delegations {
         failpoint::reached("vfs.evicted");
         tracing::warn!(session = %old.id, "session evicted: unpublished data is lost");
 
-        let mut inodes: Vec<_> = self.tables.inodes.iter().map(|i| i.clone()).collect();
-        // In an order that does not depend on the table's.
-        inodes.sort_unstable_by_key(|i| i.ino);
+        let inodes = self.all_inodes();
         self.losses.record_lost_paths(&inodes);
+        self.returns.rescue(&old, &inodes);
         for inode in inodes {
             let lost = !inode.state.lock().is_clean();
             if lost {
@@ -63,6 +62,7 @@ impl Delegations {
 
             self.garbage.bury(st.discard());
             st.data.end_keeping();
+            st.track = Default::default();
             st.note_if_synced();
             self.unpin(&inode, &mut st);
             st.lease.reset();
@@ -77,10 +77,32 @@ impl Delegations {
         }
     }
 
+    /// In an order that does not depend on the table's.
+    fn all_inodes(&self) -> Vec<Arc<Inode>> {
+        let mut inodes: Vec<_> = self.tables.inodes.iter().map(|i| i.clone()).collect();
+        inodes.sort_unstable_by_key(|i| i.ino);
+        inodes
+    }
+
+    /// Ends the session of a mount that stops, and saves the closed files that it could not commit. False if it had ended before.
+    pub(crate) async fn end_for_stop(&self, session: &Session) -> bool {
+        let is_first = {
+            let _evicting = self.losses.loss_counter.evicting.lock();
+            let is_first = session.end();
+            if is_first && !self.tables.config.ledger.is_frozen() {
+                self.returns.rescue(session, &self.all_inodes());
+            }
+            is_first
+        };
+
+        self.returns.await_archives().await;
+        is_first
+    }
+
     /// Call it before judging a wait that the end of `session` may have cut short. Another thread may still be recording the losses.
     pub(crate) fn await_recorded_losses(&self, session: &Session) {
         if session.is_over() {
-            drop(self.evicting.lock());
+            drop(self.losses.loss_counter.evicting.lock());
         }
     }
 

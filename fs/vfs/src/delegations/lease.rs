@@ -9,6 +9,8 @@ mod linger_model;
 #[cfg(test)]
 mod model;
 #[cfg(test)]
+mod return_model;
+#[cfg(test)]
 mod share_model;
 
 use holdfast_meta_client::{Grant, Use};

@@ -192,6 +192,11 @@ impl Delegations {
     /// Takes, converts or releases a lock. `interrupt` ends a wait, but not an attempt that the leader may have granted.
     pub async fn set_lock(&self, a: LockArgs, interrupt: impl Future<Output = ()>) -> Result<LockReply> {
         self.tables.metrics().vfs_ops.inc();
+        let handle = self.tables.handles.get(&a.handle.0).map(|handle| handle.clone());
+        if let Some(handle) = handle.filter(|_| a.mode != LockMode::Unlocked) {
+            handle.inode.state.lock().track.was_locked = true;
+        }
+
         let mut interrupt = pin!(interrupt);
         loop {
             let Some(s) = unless(interrupt.as_mut(), self.session()).await.transpose()? else { return Ok(LockReply::Interrupted) };

@@ -37,6 +37,11 @@ pub(super) struct Places {
 pub(super) struct Finders(Mutex<VecDeque<(u32, InodeId)>>);
 
 impl KernelCache {
+    /// The parent and the name of a directory.
+    pub fn place(&self) -> Option<(InodeId, Bytes)> {
+        self.places.as_ref().map(|places| (places.latest.parent, places.latest.name.clone()))
+    }
+
     pub fn is_at(&self, parent: InodeId, name: &[u8]) -> bool {
         self.places.as_ref().is_some_and(|places| places.latest.parent == parent && places.latest.name == name)
     }

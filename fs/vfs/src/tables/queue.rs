@@ -112,6 +112,19 @@ impl Entry {
     }
 }
 
+/// An upper bound on a step's encoded size.
+pub(crate) fn encoded_bytes(change: &Change) -> usize {
+    640 + match change {
+        Change::Create { target, .. } | Change::CreateClaimed { target, .. } => target.len(),
+        Change::SetXattr(change) => change.value.as_ref().map_or(0, |value| value.len()),
+        Change::Publish(publish) => {
+            let stripes: usize = publish.stripes.iter().map(|stripe| 64 + 3 * stripe.osds.len()).sum();
+            40 * publish.extents.len() + stripes + publish.inline.iter().map(|inline| 32 + inline.data.len()).sum::<usize>()
+        }
+        _ => 0,
+    }
+}
+
 impl Waiting {
     fn taken(&self) -> u64 {
         self.last - self.entries.len() as u64

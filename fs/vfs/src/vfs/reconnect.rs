@@ -82,6 +82,7 @@ impl Vfs {
             }
         };
 
+        self.delegations.returns.await_returns().await;
         self.delegations.resume(session).await;
     }
 }

@@ -1,0 +1,331 @@
+//! Puts a rescue's files back, in a session of its own.
+//!
+//! The session takes the write delegation of each committed inode that a file needs, and compares the change counter that comes with
+//! it. The leader admits a batch only under those delegations, so the comparison and the commit are atomic. No step removes or
+//! overwrites anything of another client.
+
+use super::Returns;
+use super::rescue::{Data, Item, Obstacle, Rescue, Segment};
+use crate::tables::Tables;
+use futures::{StreamExt, TryStreamExt, stream};
+use holdfast_meta_client::dismissals::Dismissals;
+use holdfast_meta_client::ids::IdPool;
+use holdfast_meta_client::{Grant, Meta, MetaError, MetaResult, Recall, SessionEvents, Use};
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_client::StripeWrite;
+use holdfast_objstore_client::space::Claim;
+use holdfast_objstore_proto::meta::{
+    Attr, AttrChange, BATCH_STEPS_MAX, CHUNK_BYTES, Change, Command, Extent, Kind, Outcome, Owner, Publish, Reply, SetXattr, Step, TimeNs,
+};
+use holdfast_objstore_proto::shard::Hint;
+use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
+use holdfast_objstore_proto::{InodeId, StripeMeta};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Mutex, MutexGuard};
+
+const WRITES_AT_ONCE: usize = 8;
+/// The log takes commands of up to 4 MiB.
+const BATCH_BYTES_MAX: usize = 2 << 20;
+/// A delegation is refused while another client's request is under way, or a snapshot is being taken.
+const ACQUIRE_TRIES: usize = 50;
+const ACQUIRE_PAUSE: Duration = Duration::from_millis(100);
+const ADMISSION_WAIT: Duration = Duration::from_secs(10);
+
+/// The session caches nothing. It answers recalls at once, unless it is committing.
+#[derive(Default)]
+struct Gate(Arc<Mutex<()>>);
+
+impl SessionEvents for Gate {
+    fn recall(&self, _: Recall) -> BoxFuture<'static, ()> {
+        let gate = self.0.clone();
+        Box::pin(async move { drop(gate.lock().await) })
+    }
+
+    fn evicted(&self) {}
+}
+
+/// The durable stripes of one file, and their extents.
+#[derive(Default)]
+struct Stored {
+    stripes: Vec<Arc<StripeMeta>>,
+    extents: Vec<Extent>,
+}
+
+pub(super) struct Attempt<'a> {
+    pub tables: &'a Tables,
+    pub rescue: &'a Rescue,
+    pub meta: Arc<dyn Meta>,
+    ids: IdPool,
+    gate: Arc<Gate>,
+}
+
+pub(super) fn retry(error: impl std::fmt::Display) -> MetaError {
+    MetaError::Retry(error.to_string())
+}
+
+/// `None` for an inode or a name that is gone.
+pub(super) fn unless_gone<T>(result: MetaResult<T>) -> MetaResult<Option<T>> {
+    match result {
+        Err(MetaError::Stale | MetaError::NotFound | MetaError::NotDir) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+impl Returns {
+    /// Returns what has to stay in the archive. After an error, a later attempt may succeed.
+    pub(super) async fn put_back(&self, rescue: &Rescue) -> MetaResult<Rescue> {
+        let (tables, gate) = (&*self.tables, Arc::new(Gate::default()));
+        let outcome = async {
+            let meta = self.service.connect_mount(&tables.config.client, tables.bucket.name.clone(), gate.clone()).await?;
+            tables.objects.admission().add_session(meta.session().0, meta.space_lease());
+
+            let outcome = Attempt { tables, rescue, ids: IdPool::new(meta.clone()), meta: meta.clone(), gate }.run().await;
+            meta.close_session().await;
+            outcome
+        };
+
+        match outcome.await {
+            Err(MetaError::NoSuchBucket) => Ok(rescue.without(&BTreeSet::new(), Obstacle::OtherBucket)),
+            Err(MetaError::NotPermitted) => Ok(rescue.without(&BTreeSet::new(), Obstacle::Refused)),
+            outcome => outcome,
+        }
+    }
+}
+
+impl<'a> Attempt<'a> {
+    async fn run(&self) -> MetaResult<Rescue> {
+        let bucket = self.meta.bucket(self.tables.bucket.name.clone()).await?;
+        if bucket.id != self.tables.bucket.id || self.meta.incarnation_for_returns() != self.rescue.incarnation {
+            return Err(MetaError::NoSuchBucket);
+        }
+
+        // This first look only spares the work for files that cannot return. It also ends a session that still lingers.
+        let mut current = BTreeMap::new();
+        for &ino in self.rescue.versions.keys() {
+            current.extend(unless_gone(self.meta.getattr(ino).await)?.map(|(attr, _)| (ino, attr)));
+        }
+        let candidates = if self.is_dismissed().await? { Vec::new() } else { self.eligible(&current) };
+        let stored = self.store(&candidates).await?;
+
+        let (gate, held) = self.hold(&candidates).await?;
+        let is_dismissed = self.is_dismissed().await?;
+        let items = if is_dismissed { Vec::new() } else { self.eligible(&held) };
+        let is_whole = self.commit(&items, &held, stored).await?;
+        drop(gate);
+
+        let mut arrived = BTreeSet::from_iter(items.iter().filter(|_| is_whole).map(|item| item.ino));
+        self.add_present(&mut arrived).await?;
+
+        let obstacle = match () {
+            () if is_dismissed => Obstacle::Dismissed,
+            () if is_whole => Obstacle::Changed,
+            () => Obstacle::Refused,
+        };
+        Ok(self.rescue.without(&arrived, obstacle))
+    }
+
+    async fn is_dismissed(&self) -> MetaResult<bool> {
+        let root = unless_gone(self.meta.xattrs(self.tables.bucket.root).await)?.ok_or(MetaError::NoSuchBucket)?;
+        Ok(Dismissals::of(&root).contains(self.rescue.session))
+    }
+
+    /// The items that may return if the committed inodes are as in `current`.
+    fn eligible(&self, current: &BTreeMap<InodeId, Attr>) -> Vec<&'a Item> {
+        let is_unchanged = |ino: &InodeId| {
+            current.get(ino).is_some_and(|attr| self.rescue.versions.get(ino) == Some(&attr.change) || self.tables.config.returns_unchecked)
+        };
+        let mut new_dirs = BTreeSet::new();
+
+        let mut items = Vec::new();
+        for item in self.rescue.items.iter().filter(|item| item.obstacle.is_none() && item.needs.iter().all(is_unchanged)) {
+            if item.links.iter().all(|link| link.is_committed || item.needs.contains(&link.dir) || new_dirs.contains(&link.dir)) {
+                new_dirs.extend((item.kind == Kind::Dir && item.creation.is_some()).then_some(item.ino));
+                items.push(item);
+            }
+        }
+        items
+    }
+
+    /// Gets the write delegations that `items` need, with the committed attributes. No recall is answered while the guard lives.
+    async fn hold(&self, items: &[&Item]) -> MetaResult<(MutexGuard<'_, ()>, BTreeMap<InodeId, Attr>)> {
+        let needed = BTreeSet::from_iter(items.iter().flat_map(|item| item.needs.iter().copied()));
+        'tries: for _ in 0..ACQUIRE_TRIES {
+            let (gate, mut held) = (self.gate.0.lock().await, BTreeMap::new());
+            for &ino in &needed {
+                match unless_gone(self.meta.acquire(ino, Use::Map).await)? {
+                    Some((attr, Grant::Excl { .. })) => _ = held.insert(ino, attr),
+                    Some((attr, Grant::Through)) if self.rescue.versions.get(&ino) == Some(&attr.change) => {
+                        drop(gate);
+                        tokio::time::sleep(ACQUIRE_PAUSE).await;
+                        continue 'tries;
+                    }
+                    _ => {}
+                }
+            }
+            return Ok((gate, held));
+        }
+
+        Err(retry("other clients keep using the directory"))
+    }
+
+    /// Writes and flushes the data of `items`. What no Publish names becomes garbage when the session ends.
+    async fn store(&self, items: &[&Item]) -> MetaResult<BTreeMap<InodeId, Stored>> {
+        let groups = items.iter().filter_map(|item| Some((item.ino, item.data.as_ref()?)));
+        let groups = Vec::from_iter(groups.flat_map(|(ino, data)| stripes_of(data).into_iter().map(move |segments| (ino, segments))));
+
+        let writes = Vec::from_iter(groups.iter().map(|(ino, segments)| self.write(*ino, segments)));
+        let written: Vec<_> = stream::iter(writes).buffered(WRITES_AT_ONCE).try_collect().await?;
+        let flushed = if written.is_empty() { Vec::new() } else { self.tables.objects.flush(written.clone()).await.map_err(retry)? };
+        let flushed = BTreeMap::from_iter(flushed.into_iter().map(|stripe| (stripe.id, stripe)));
+
+        let mut stored = BTreeMap::<InodeId, Stored>::new();
+        for ((ino, segments), stripe) in groups.into_iter().zip(written) {
+            let file = stored.entry(ino).or_default();
+            file.stripes.push(flushed.get(&stripe.id).ok_or_else(|| retry("a stripe was not flushed"))?.clone());
+
+            let mut stripe_offset = 0;
+            for &Segment { offset, len, .. } in segments {
+                file.extents.push(Extent { offset, len, stripe: stripe.id, stripe_offset });
+                stripe_offset += len;
+            }
+        }
+        Ok(stored)
+    }
+
+    async fn write(&self, ino: InodeId, segments: &[Segment]) -> MetaResult<Arc<StripeMeta>> {
+        let ((session, epoch), code) = (self.meta.session(), self.tables.code());
+        let len = segments.iter().map(|segment| u64::from(segment.len)).sum();
+        let _space = self.tables.objects.admission().admit(session, code, len, ADMISSION_WAIT).await.map_err(retry)?;
+
+        let data = segments.iter().flat_map(|segment| segment.parts.iter().cloned()).collect();
+        let hint = Hint { bucket: self.tables.bucket.id.0, inode: ino, chunk: (segments[0].offset / CHUNK_BYTES) as u32 };
+        let write = StripeWrite { id: self.ids.stripe().await?, code, data, session, epoch, hint, claim: Claim::New };
+        self.tables.objects.write(write).await.map_err(retry)
+    }
+
+    /// Returns whether every step has succeeded. A file and its data are in one batch.
+    async fn commit(&self, items: &[&Item], held: &BTreeMap<InodeId, Attr>, mut stored: BTreeMap<InodeId, Stored>) -> MetaResult<bool> {
+        let mut renumbered = BTreeMap::new();
+        for item in items.iter().filter(|item| item.creation.is_some()) {
+            renumbered.insert(item.ino, self.ids.inode().await?);
+        }
+        let now = self.tables.now();
+
+        let mut groups = Vec::new();
+        let mut last = Vec::new();
+        for item in items {
+            let number = held.get(&item.ino).map_or(0, |attr| attr.number) + 1;
+            let mut changes = changes_of(item, &renumbered, stored.remove(&item.ino).unwrap_or_default(), number, now);
+
+            // Each new entry changes the times of its directory.
+            let ino = renumbered.get(&item.ino).copied().unwrap_or(item.ino);
+            let attrs = Change::SetAttr { ino, change: AttrChange { ctime: Some(now), ..item.attrs } };
+            if item.kind == Kind::Dir {
+                last.push(vec![attrs])
+            } else {
+                changes.push(attrs)
+            }
+            groups.push(changes);
+        }
+
+        for batch in batches_of(groups.into_iter().chain(last)) {
+            if !self.submit(batch).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns whether every step has succeeded. A new file whose data was refused loses its names again.
+    async fn submit(&self, changes: Vec<Change>) -> MetaResult<bool> {
+        let outcomes = self.submit_batch(changes.clone()).await?;
+        let results = || changes.iter().zip(&outcomes).map(|(change, outcome)| (change, !matches!(outcome, Outcome::Failed(_))));
+
+        let created = BTreeSet::from_iter(changes.iter().filter_map(Change::created));
+        let is_refused = |(change, is_done): &(&Change, bool)| !is_done && matches!(change, Change::Publish(_));
+        let hollow =
+            BTreeSet::from_iter(results().filter(is_refused).map(|(change, _)| change.subject()).filter(|ino| created.contains(ino)));
+        let unlinks = Vec::from_iter(results().filter_map(|(change, is_done)| match change {
+            Change::Create { dir, name, ino, .. } | Change::Link { dir, name, ino } if is_done && hollow.contains(ino) => {
+                Some(Change::Unlink { dir: *dir, name: name.clone() })
+            }
+            _ => None,
+        }));
+        if !unlinks.is_empty() {
+            self.submit_batch(unlinks).await?;
+        }
+
+        Ok(results().filter(|(_, is_done)| *is_done).count() == changes.len())
+    }
+
+    async fn submit_batch(&self, changes: Vec<Change>) -> MetaResult<Vec<Outcome>> {
+        let at = self.tables.now();
+        match self.meta.submit(Command::Batch(changes.into_iter().map(|change| Step { at, change }).collect())).await {
+            Ok(Reply::Batch(outcomes)) => Ok(outcomes),
+            Ok(_) | Err(MetaError::Invalid(_)) => Ok(Vec::new()),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// The segments of each stripe.
+fn stripes_of(data: &Data) -> Vec<&[Segment]> {
+    let (mut stripes, mut start, mut bytes) = (Vec::new(), 0, 0);
+    for (index, segment) in data.segments.iter().enumerate() {
+        if bytes + segment.len > STRIPE_BYTES_MAX {
+            stripes.push(&data.segments[start..index]);
+            (start, bytes) = (index, 0);
+        }
+        bytes += segment.len;
+    }
+
+    stripes.extend((bytes > 0).then(|| &data.segments[start..]));
+    stripes
+}
+
+/// All steps of an item but the one for its attributes. `renumbered` has the ids of the new inodes, and `number` is that of its Publish.
+fn changes_of(item: &Item, renumbered: &BTreeMap<InodeId, InodeId>, stored: Stored, number: u64, now: TimeNs) -> Vec<Change> {
+    let id = |ino: InodeId| renumbered.get(&ino).copied().unwrap_or(ino);
+    let (ino, mut links) = (id(item.ino), item.links.iter().filter(|link| !link.is_committed));
+    let mut changes = Vec::new();
+
+    if let Some(creation) = &item.creation
+        && let Some(link) = links.next()
+    {
+        let (kind, mode, rdev, target) = (item.kind, item.attrs.mode.unwrap_or(0), creation.rdev, creation.target.clone());
+        let owner = Owner { uid: item.attrs.uid.unwrap_or(0), gid: item.attrs.gid.unwrap_or(0) };
+        changes.push(Change::Create { dir: id(link.dir), name: link.name.clone(), ino, kind, mode, owner, rdev, target });
+    }
+    if let Some(&Data { size, .. }) = item.data.as_ref().filter(|data| data.size > 0) {
+        let (Stored { stripes, extents }, mtime) = (stored, item.attrs.mtime.unwrap_or(now));
+        let publish = Publish { ino, number, extents, stripes, inline: Vec::new(), size, mtime, ctime: now, clear_suid: false };
+        changes.push(Change::Publish(publish));
+    }
+
+    changes.extend(links.map(|link| Change::Link { dir: id(link.dir), name: link.name.clone(), ino }));
+    changes.extend(item.xattrs.iter().map(|(name, value)| Change::SetXattr(SetXattr::new(ino, name.clone(), value.clone()))));
+    changes
+}
+
+/// Splits a group only if it has more steps than one batch.
+fn batches_of(groups: impl Iterator<Item = Vec<Change>>) -> Vec<Vec<Change>> {
+    let (mut batches, mut bytes) = (Vec::<Vec<Change>>::new(), 0);
+    for group in groups {
+        for part in group.chunks(BATCH_STEPS_MAX) {
+            let part_bytes: usize = part.iter().map(crate::tables::queue::encoded_bytes).sum();
+            match batches.last_mut().filter(|last| last.len() + part.len() <= BATCH_STEPS_MAX && bytes + part_bytes <= BATCH_BYTES_MAX) {
+                Some(last) => {
+                    last.extend_from_slice(part);
+                    bytes += part_bytes;
+                }
+                None => {
+                    batches.push(part.to_vec());
+                    bytes = part_bytes;
+                }
+            }
+        }
+    }
+    batches
+}
