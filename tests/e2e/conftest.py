@@ -83,6 +83,15 @@ def no_hang(request):
     timer.cancel()
 
 
+@pytest.fixture(scope="session", autouse=True)
+def archive_directory():
+    """Evicted mounts leave their archives here, and not in the directory of the machine."""
+    with tempfile.TemporaryDirectory(prefix=PREFIX, dir=WHERE) as directory:
+        os.chmod(directory, 0o1777)
+        os.environ["HOLDFAST_ARCHIVE_DIR"] = directory
+        yield
+
+
 @pytest.fixture
 def work():
     """A folder on a real disk (not tmpfs: direct I/O), removed afterwards."""

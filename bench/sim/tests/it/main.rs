@@ -8,6 +8,7 @@ mod parity;
 mod petabyte;
 mod recoveries;
 mod restarts;
+mod returning;
 mod rotation;
 mod scans;
 mod scopes;

@@ -14,7 +14,7 @@ use holdfast_objstore_base::failpoint::must_reach;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_client::fake::Point;
 use holdfast_objstore_proto::meta::QuotaOwner::User;
-use holdfast_objstore_proto::meta::{Command, CurrentExpiry, Lifecycle, ProtectionChange, Rule};
+use holdfast_objstore_proto::meta::{Command, CurrentExpiry, Lifecycle, ListQuery, ProtectionChange, Rule};
 use holdfast_objstore_rpc::Service;
 use holdfast_objstore_rpc::sim::{Direction, Verdict};
 use std::pin::pin;
@@ -536,4 +536,55 @@ async fn with_syncclose_a_closed_file_outlives_an_eviction() {
         c.end_pause().await;
     };
     assert_eq!(join(a.flush_for(7, cut.1), evict).await.0, Err(Error::Io));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stat_a_common_prefix_and_a_diff_take_the_committed_state_of_a_lingering_mount() {
+    // The first requests begin before the lease has ended.
+    for delay in [SECOND, PAUSE] {
+        let c = Cluster::new(1).await;
+        let (a, b) = (c.mount("a").await, c.mount("b").await);
+        let gateway = c.remote("gateway").connect("gateway", false, Arc::new(NoEvents)).await.unwrap();
+        let photos = a.mkdir(ROOT, "photos").await;
+        a.release(a.make(photos, "first", libc::O_WRONLY).await.1);
+        c.leader().create_snapshot(&name("home"), name("before")).await.unwrap();
+        a.release(a.make(photos, "second", libc::O_WRONLY).await.1);
+        c.net.isolate("a");
+        sleep(delay).await;
+
+        let query = ListQuery { prefix: name(""), delimiter: Some(name("/")), after: None, keys_max: 10 };
+        let (leader, home) = (c.leader(), name("home"));
+        let (found, page, diff) =
+            tokio::join!(b.find(ROOT, "photos"), gateway.list(a.bucket().id, query), leader.diff_snapshots(&home, b"before", None, None));
+        assert_eq!((found.unwrap().attr_valid.is_zero(), page.unwrap().items.len(), diff.unwrap().differences.len()), (true, 1, 0));
+        assert_eq!((b.size(photos).await, c.lingering()), (1, 1));
+
+        c.end_pause().await;
+        assert_eq!((b.size(photos).await, evictions(&a)), (2, 0));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mount_that_has_missed_many_revocations_drops_all_that_it_has_read() {
+    let c = Cluster::configured(1, |config| config.listed_revocations_max = 2).await;
+    let names = ["1", "2", "3", "4", "5"];
+    for name in names {
+        store(&c, name, "old").await;
+    }
+    let (a, b, log) = with_pending_write(&c, Config::default()).await;
+    for name in names {
+        assert_eq!(read(&a, name).await, b"old");
+    }
+    c.pause("a").await;
+
+    for name in &names[1..] {
+        b.put(open(&b, name).await, 0, "newer").await;
+    }
+    c.end_pause().await;
+
+    assert_eq!(read(&a, "1").await, b"old");
+    for name in &names[1..] {
+        assert_eq!(read(&a, name).await, b"newer");
+    }
+    assert_eq!((a.fsync(log.1, false).await, evictions(&a), read(&b, "log").await), (Ok(()), 0, b"pending".to_vec()));
 }

@@ -1,0 +1,116 @@
+"""The files that `mv` has closed on a remote mount arrive, or are in an archive that `status` names."""
+import json
+import os
+import stat
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from cluster import HOLDFAST, run, wait_for
+from support.multihost import PATIENCE
+from support.tiers import full
+
+PHOTOS = {f"{n}.jpg": bytes([n]) * 200_000 for n in range(8)}
+
+
+def start(lab, *mount_options):
+    [node] = lab.cluster("a", osds=1, code="1+0", options=["--lease", "6s"])
+    x = lab.mount("x", options=mount_options, env={"HOLDFAST_ARCHIVE_DIR": f"{lab.work}/archives"})
+    return node, x, lab.mount("y")
+
+
+def make_tree(lab):
+    tree = Path(lab.work, "photos")
+    (tree / "sub").mkdir(parents=True)
+    for name, data in PHOTOS.items():
+        (tree / name).write_bytes(data)
+    os.link(tree / "1.jpg", tree / "sub/hard")
+    (tree / "sub/soft").symlink_to("../2.jpg")
+
+    for path, mode in ((tree / "3.jpg", 0o4750), (tree / "sub", 0o2710)):
+        os.chown(path, 12, 34)
+        os.setxattr(path, "user.tag", b"red")
+        path.chmod(mode)
+        os.utime(path, ns=(5, 1_500_000_000_000_000_000))
+    return tree
+
+
+def describe(tree):
+    def of(path):
+        found = path.lstat()
+        contents = os.readlink(path) if path.is_symlink() else None if path.is_dir() else (path.read_bytes(), found.st_nlink)
+        tags = [name for name in os.listxattr(path, follow_symlinks=False) if name.startswith("user.")]
+        return found.st_mode, found.st_uid, found.st_gid, found.st_mtime_ns // 10**9, tags, contents
+
+    return {str(path.relative_to(tree)): of(path) for path in Path(tree).rglob("*")}
+
+
+def move_after_the_cut(lab, x):
+    """Returns a description of the tree. The mount holds the directory and has its ids, so `mv` needs no answer."""
+    tree = make_tree(lab)
+    expected = describe(tree)
+    Path(x.path("first")).write_bytes(b"first")
+    run("sync", x.path("first"))
+    x.isolate()
+    run("mv", tree, x.mnt, timeout=PATIENCE)
+    return expected
+
+
+def await_lingering(node):
+    wait_for("the session lingers", lambda: "lingering" in node.cli("client", "list", "--json").stdout, PATIENCE)
+
+
+def archives(mount):
+    return json.loads(mount.run(HOLDFAST, "status", mount.mnt, "--json", check=False).stdout)["archives"]
+
+
+@pytest.mark.parametrize("fault", ["listing", full("leader"), full("stop")])
+def test_a_tree_that_is_moved_just_after_the_network_fails_arrives(lab, fault):
+    node, x, y = start(lab, *(["--outage-timeout", "5s"] if fault == "stop" else []))
+    expected = move_after_the_cut(lab, x)
+    await_lingering(node)
+
+    if fault == "listing":
+        assert os.listdir(y.mnt) == ["first"]
+        assert any("session evicted" in line and 'path="/"' in line and "other_client" in line for line in node.output.splitlines())
+    elif fault == "leader":
+        node.kill()
+        node.start()
+    else:
+        x.process.terminate()
+        assert x.process.wait(PATIENCE) == 1
+        assert len(list(Path(lab.work, "archives").glob("*/*.waiting.tar"))) == 1
+    x.rejoin()
+    if fault == "stop":
+        x.start()
+
+    wait_for("the files", lambda: os.path.exists(y.path("photos")), PATIENCE)
+    assert describe(y.path("photos")) == expected == describe(x.path("photos"))
+    wait_for("the archive is gone", lambda: archives(x) == [], PATIENCE)
+    x.run(HOLDFAST, "admin", "sync", x.mnt)
+
+
+def test_files_that_cannot_return_stay_in_an_archive_that_status_names(lab):
+    node, x, y = start(lab)
+    move_after_the_cut(lab, x)
+    await_lingering(node)
+    Path(y.path("photos")).write_text("a colleague's file")
+    x.rejoin()
+
+    wait_for("the decision", lambda: [each["may_return"] for each in archives(x)] == [False], PATIENCE)
+    [entry] = archives(x)
+    archive = Path(entry["archive"])
+    assert {f"photos/{name}" for name in PHOTOS} <= set(entry["paths"]) and stat.S_IMODE(archive.stat().st_mode) == 0o600
+    assert f"could not return, and are in {archive}" in x.run(HOLDFAST, "status", x.mnt, check=False).stdout
+    assert sorted(os.listdir(x.mnt)) == ["first", "photos"] and Path(x.path("photos")).read_text() == "a colleague's file"
+
+    with tarfile.open(archive) as tar:
+        assert tar.getmember("files/photos/3.jpg").pax_headers["SCHILY.xattr.user.tag"] == "red"
+    run("tar", "-xpf", archive, "-C", lab.work, "files")
+    unpacked = Path(lab.work, "files/photos")
+    assert {name: (unpacked / name).read_bytes() for name in PHOTOS} == PHOTOS and (unpacked / "sub/soft").read_bytes() == PHOTOS["2.jpg"]
+    assert (unpacked / "sub/hard").samefile(unpacked / "1.jpg") and (unpacked / "3.jpg").stat().st_uid == 12
+
+    archive.unlink()
+    assert archives(x) == []
