@@ -3,6 +3,7 @@
 use crate::notify;
 use crate::signals::Signals;
 use holdfast_fs_daemon::for_terminal;
+use holdfast_fs_daemon::frontends::mount::Stopping;
 use holdfast_fs_daemon::process::Foreground;
 use std::convert::Infallible;
 use std::io::Write;
@@ -47,7 +48,7 @@ impl Foreground for Signals {
         &mut self,
         outcome: anyhow::Result<()>,
         mounts: &[PathBuf],
-        awaits_space: impl Fn() -> bool,
+        stopping: Stopping,
         drain: impl Future<Output = anyhow::Result<()>>,
     ) -> anyhow::Result<()> {
         notify::send("STOPPING=1");
@@ -55,10 +56,13 @@ impl Foreground for Signals {
             Ok(()) => tracing::info!("stopping: draining pending writes"),
             Err(why) => tracing::error!("stopping: {why:#}"),
         }
+
+        // The drain owns the mounts, which must outlive an interrupt.
+        let mut drain = std::pin::pin!(drain);
         let drained = tokio::select! {
-                drained = drain => drained,
-                () = self.interrupt() => end_at_once(mounts),
-                never = report_waits_for_space(awaits_space) => match never {},
+                drained = &mut drain => drained,
+                () = self.interrupt() => match end_at_once(mounts, &stopping).await {},
+                never = report_waits_for_space(|| stopping.awaits_space()) => match never {},
         };
         match (outcome, drained) {
             (Err(why), Err(e)) => anyhow::bail!("{why:#}; {e:#}"),
@@ -82,11 +86,13 @@ async fn report_waits_for_space(awaits_space: impl Fn() -> bool) -> Infallible {
 }
 
 /// Whoever interrupts twice does not want to wait: threads that still drain are left behind.
-fn end_at_once(mounts: &[PathBuf]) -> ! {
+async fn end_at_once(mounts: &[PathBuf], stopping: &Stopping) -> Infallible {
     eprintln!("holdfast: interrupted again before everything was drained; writes that were not synced may be lost");
     for point in mounts {
         let _ = holdfast_fs_fuse::abort(point);
     }
+
+    stopping.save_closed_files().await;
     std::process::exit(1)
 }
 

@@ -71,12 +71,12 @@ pub trait Foreground: Sized {
     /// Reports readiness and waits for a signal or for `ended`.
     fn serve(&mut self, ended: impl Future<Output = Outcome>) -> impl Future<Output = Outcome>;
     /// Runs `drain`, which a second interrupt cuts short. Returns the errors of `outcome` and `drain`.
-    /// While `awaits_space` is true, it asks the service manager for more time.
+    /// While `stopping` awaits space, it asks the service manager for more time.
     fn stop(
         &mut self,
         outcome: Outcome,
         mounts: &[PathBuf],
-        awaits_space: impl Fn() -> bool,
+        stopping: mount::Stopping,
         drain: impl Future<Output = Outcome>,
     ) -> impl Future<Output = Outcome>;
 }
@@ -320,10 +320,10 @@ fn run<F: Foreground>(
         supervisor.iter().for_each(|link| link.stopping());
 
         let (node, mounts) = (process.data.node.clone(), process.control.mounts.list());
-        let awaits_space = mount::watch_stops(&mounts);
+        let watch = mount::Stopping::of(&mounts);
         let points: Vec<PathBuf> = mounts.into_iter().filter(|mount| mount.vfs.is_mounted()).map(|mount| mount.point).collect();
         let stopping = etcd::explain_shutdown(&node.storage.layout, || node.mode.metadata_status(), process.stop());
-        foreground.stop(outcome, &points, awaits_space, stopping).await
+        foreground.stop(outcome, &points, watch, stopping).await
     })
 }
 

@@ -1,6 +1,7 @@
 """The files that `mv` has closed on a remote mount arrive, or are in an archive that `status` names."""
 import json
 import os
+import signal
 import stat
 import tarfile
 from pathlib import Path
@@ -65,7 +66,7 @@ def archives(mount):
     return json.loads(mount.run(HOLDFAST, "status", mount.mnt, "--json", check=False).stdout)["archives"]
 
 
-@pytest.mark.parametrize("fault", ["listing", full("leader"), full("stop")])
+@pytest.mark.parametrize("fault", ["listing", "interrupt", full("leader"), full("stop")])
 def test_a_tree_that_is_moved_just_after_the_network_fails_arrives(lab, fault):
     node, x, y = start(lab, *(["--outage-timeout", "5s"] if fault == "stop" else []))
     expected = move_after_the_cut(lab, x)
@@ -78,11 +79,14 @@ def test_a_tree_that_is_moved_just_after_the_network_fails_arrives(lab, fault):
         node.kill()
         node.start()
     else:
-        x.process.terminate()
+        x.process.send_signal(signal.SIGINT)
+        wait_for("the stop", lambda: "stopping" in x.output)
+        if fault == "interrupt":
+            x.process.send_signal(signal.SIGINT)
         assert x.process.wait(PATIENCE) == 1
         assert len(list(Path(lab.work, "archives").glob("*/*.waiting.tar"))) == 1
     x.rejoin()
-    if fault == "stop":
+    if fault in ("interrupt", "stop"):
         x.start()
 
     wait_for("the files", lambda: os.path.exists(y.path("photos")), PATIENCE)

@@ -554,10 +554,24 @@ impl Server {
     }
 }
 
-/// Returns a function that tells whether the stop of one of these mounts waits for space. It keeps no mount alive.
-pub(crate) fn watch_stops(mounts: &[Mount]) -> impl Fn() -> bool + use<> {
-    let mounts = Vec::from_iter(mounts.iter().map(|mount| Arc::downgrade(&mount.vfs)));
-    move || mounts.iter().filter_map(std::sync::Weak::upgrade).any(|vfs| vfs.stop_awaits_space())
+/// The mounts of a process that is stopping. It keeps none of them alive.
+pub struct Stopping(Vec<Weak<Vfs>>);
+
+impl Stopping {
+    pub(crate) fn of(mounts: &[Mount]) -> Self {
+        Self(mounts.iter().map(|mount| Arc::downgrade(&mount.vfs)).collect())
+    }
+
+    /// Whether the stop of one of them waits for space.
+    pub fn awaits_space(&self) -> bool {
+        self.0.iter().filter_map(Weak::upgrade).any(|vfs| vfs.stop_awaits_space())
+    }
+
+    /// Call it before the process exits without draining. It waits only for this machine's disk.
+    pub async fn save_closed_files(&self) {
+        let remote = Vec::from_iter(self.0.iter().filter_map(Weak::upgrade).filter(|vfs| vfs.is_leased()));
+        futures::future::join_all(remote.iter().map(|vfs| vfs.save_closed_files())).await;
+    }
 }
 
 /// Explains a failed final sync. That sync also reports earlier losses of which no program has heard.

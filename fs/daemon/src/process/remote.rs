@@ -378,9 +378,9 @@ impl RemoteMount {
         }
     }
 
-    /// Returns a function that tells whether [`Self::stop`] waits for space.
-    pub fn watch_stop(&self) -> impl Fn() -> bool + use<> {
-        mount::watch_stops(std::slice::from_ref(&self.server.mount))
+    /// For use beside [`Self::stop`].
+    pub fn watch_stop(&self) -> mount::Stopping {
+        mount::Stopping::of(std::slice::from_ref(&self.server.mount))
     }
 
     pub async fn stop(self) -> anyhow::Result<()> {
