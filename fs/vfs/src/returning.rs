@@ -164,9 +164,10 @@ impl Returns {
     async fn advance(&self, job: &mut Job) -> bool {
         if job.rescue.may_return() && !self.tables.is_stopping() {
             match Box::pin(self.put_back(&job.rescue)).await {
-                Ok(rest) => {
+                Ok((arrived, obstacle)) => {
+                    let rest = job.rescue.without(&arrived, obstacle);
                     tracing::info!(closed = job.rescue.paths().len(), left = rest.paths().len(), "closed files were put back");
-                    if let Some(reports) = job.reports.take().filter(|_| rest.items.is_empty()) {
+                    if let Some(reports) = job.reports.take().filter(|_| arrived.len() == job.rescue.items.len()) {
                         self.losses.withdraw(reports);
                     }
                     (job.rescue, job.is_saved) = (Arc::new(rest), false);

@@ -55,6 +55,7 @@ impl Commits {
 
     /// Durable and published, with the handle's own errors.
     pub(crate) async fn sync_for(&self, handle: &Handle) -> Result<()> {
+        handle.inode.state.lock().data.note_program_sync();
         let synced = self.sync_with_path(&handle.inode).await;
         handle.check().and(synced)
     }

@@ -43,6 +43,8 @@ pub(super) struct Keeping {
     /// The file's count of changes at the latest close.
     pub closed_at: Option<u64>,
     pub has_failed_close: bool,
+    /// A program has synced it, so it may be a log on which other files depend.
+    pub was_synced: bool,
 }
 
 #[derive(Clone)]
@@ -167,6 +169,10 @@ impl FileData {
         Some(pieces)
     }
 
+    pub fn note_program_sync(&mut self) {
+        self.keeping.was_synced = true;
+    }
+
     pub fn note_close_result(&mut self, has_failed: bool) {
         self.keeping.has_failed_close = has_failed;
     }
@@ -194,7 +200,7 @@ impl State {
 
     /// Takes the uncommitted bytes for a rescue. The session has ended.
     pub(crate) fn take_contents(&mut self) -> Contents {
-        let Keeping { mode, has_replaced, closed_at, has_failed_close } = self.data.keeping;
+        let Keeping { mode, has_replaced, closed_at, has_failed_close, was_synced } = self.data.keeping;
         let is_unchanged = closed_at == Some(self.data.attr_changes);
         if !self.has_dirty_data() && (mode == Mode::Older || self.data.committed_size > 0) {
             return Contents::Clean;
@@ -204,7 +210,7 @@ impl State {
         let is_finished = self.writers == 0 || is_unchanged && self.size() > 0;
         let is_whole = mode == Mode::Kept && is_finished && !self.data.dropped_data && self.attr.is_some();
         let Some(pieces) = is_whole.then(|| self.data.take_pieces()).flatten() else {
-            let is_update = mode == Mode::Older || has_replaced || self.updated_ns() > 0 && self.data.committed_size > 0;
+            let is_update = mode == Mode::Older || has_replaced || was_synced;
             return if is_update { Contents::Update } else { Contents::Unfinished };
         };
 

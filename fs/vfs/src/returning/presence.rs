@@ -8,7 +8,7 @@ use holdfast_objstore_proto::meta::{Attr, CHUNK_BYTES, Kind};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Attempt<'_> {
-    /// Adds each item that is whole under all its names.
+    /// Adds each item that is whole under all its names, and has its attributes.
     pub async fn add_present(&self, arrived: &mut BTreeSet<InodeId>) -> MetaResult<()> {
         // An earlier attempt gives the directories other numbers.
         let mut dirs = BTreeMap::new();
@@ -17,7 +17,9 @@ impl Attempt<'_> {
                 && let Some(found) = self.find(item, &dirs).await?
                 && self.is_whole(item, &found).await?
             {
-                arrived.insert(item.ino);
+                if self.has_attributes(item, &found).await? {
+                    arrived.insert(item.ino);
+                }
                 dirs.extend((item.kind == Kind::Dir).then_some((item.ino, found.ino)));
             }
         }
@@ -57,6 +59,21 @@ impl Attempt<'_> {
             }
         }
         Ok(true)
+    }
+
+    /// A later batch may have had them. The times of a directory follow its entries.
+    async fn has_attributes(&self, item: &Item, found: &Attr) -> MetaResult<bool> {
+        let access = [(item.attrs.mode, found.mode), (item.attrs.uid, found.uid), (item.attrs.gid, found.gid)];
+        let has_time = item.kind == Kind::Dir || item.attrs.mtime.is_none_or(|mtime| mtime == found.mtime);
+        if !has_time || access.iter().any(|(wanted, actual)| wanted.is_some_and(|wanted| wanted != *actual)) {
+            return Ok(false);
+        }
+        if item.xattrs.is_empty() {
+            return Ok(true);
+        }
+
+        let Some(stored) = unless_gone(self.meta.xattrs(found.ino).await)? else { return Ok(false) };
+        Ok(BTreeMap::from_iter(item.xattrs.iter().cloned()).iter().all(|(name, value)| stored.get(name) == value.as_ref()))
     }
 
     async fn has_segment(&self, ino: InodeId, segment: &Segment) -> MetaResult<bool> {

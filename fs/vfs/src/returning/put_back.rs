@@ -74,8 +74,8 @@ pub(super) fn unless_gone<T>(result: MetaResult<T>) -> MetaResult<Option<T>> {
 }
 
 impl Returns {
-    /// Returns what has to stay in the archive. After an error, a later attempt may succeed.
-    pub(super) async fn put_back(&self, rescue: &Rescue) -> MetaResult<Rescue> {
+    /// Returns the items that are in the bucket now, and why the others are not. After an error, a later attempt may succeed.
+    pub(super) async fn put_back(&self, rescue: &Rescue) -> MetaResult<(BTreeSet<InodeId>, Obstacle)> {
         let (tables, gate) = (&*self.tables, Arc::new(Gate::default()));
         let outcome = async {
             let meta = self.service.connect_mount(&tables.config.client, tables.bucket.name.clone(), gate.clone()).await?;
@@ -87,15 +87,15 @@ impl Returns {
         };
 
         match outcome.await {
-            Err(MetaError::NoSuchBucket) => Ok(rescue.without(&BTreeSet::new(), Obstacle::OtherBucket)),
-            Err(MetaError::NotPermitted) => Ok(rescue.without(&BTreeSet::new(), Obstacle::Refused)),
+            Err(MetaError::NoSuchBucket) => Ok((BTreeSet::new(), Obstacle::OtherBucket)),
+            Err(MetaError::NotPermitted) => Ok((BTreeSet::new(), Obstacle::Refused)),
             outcome => outcome,
         }
     }
 }
 
 impl<'a> Attempt<'a> {
-    async fn run(&self) -> MetaResult<Rescue> {
+    async fn run(&self) -> MetaResult<(BTreeSet<InodeId>, Obstacle)> {
         let bucket = self.meta.bucket(self.tables.bucket.name.clone()).await?;
         if bucket.id != self.tables.bucket.id || self.meta.incarnation_for_returns() != self.rescue.incarnation {
             return Err(MetaError::NoSuchBucket);
@@ -123,7 +123,7 @@ impl<'a> Attempt<'a> {
             () if is_whole => Obstacle::Changed,
             () => Obstacle::Refused,
         };
-        Ok(self.rescue.without(&arrived, obstacle))
+        Ok((arrived, obstacle))
     }
 
     async fn is_dismissed(&self) -> MetaResult<bool> {
