@@ -226,7 +226,6 @@ fn set_flag(o: &mut MountOptions, key: &str) -> Result<(), String> {
         "nocache_rw" => o.cache_rw = false,
         "colocate" => o.colocate = true,
         "nocolocate" => o.colocate = false,
-        // Older releases ignore an option with this prefix, so the CSI driver can pass it to any of them.
         "x-holdfast.containers" => o.for_containers = true,
         "nosnapdir" => o.snapdir = None,
         "snapdir" => o.snapdir = MountOptions::default().snapdir,

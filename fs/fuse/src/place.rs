@@ -15,7 +15,7 @@ pub struct Place {
     pub path: PathBuf,
     /// The number in the mount table.
     pub device: Option<String>,
-    /// The device and the inode of the parent directory. Releases before 0.5.0 do not record it.
+    /// The device and the inode of the parent directory.
     #[serde(default)]
     parent: Option<(u64, u64)>,
 }

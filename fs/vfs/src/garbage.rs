@@ -71,7 +71,7 @@ impl Drop for Attempt<'_> {
 impl Garbage {
     /// Tells the leader that these ids will never be published. Until then it must keep any shard that has one.
     fn give_up(&self, ids: &[StripeId]) {
-        // Like large stripes, this needs format level 5 and OSDs.
+        // Like large stripes, this needs OSDs.
         if self.tables.stripe_bytes().is_some() && !self.tables.is_stopping() {
             self.delete_later(ids.iter().map(|id| Arc::new(StripeMeta::bare(*id, 0))).collect());
         }

@@ -51,7 +51,7 @@ struct Slots {
 
 /// The first word of a slot. The tag of a free slot is 0.
 ///
-/// A tag whose low byte is 0 marks an optional record, which a reader may skip. Release 0.3.0 takes it for a free slot.
+/// A tag whose low byte is 0 marks an optional record, which a reader may skip.
 #[derive(Clone, Copy)]
 struct Header {
     class: u8,

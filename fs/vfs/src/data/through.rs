@@ -2,22 +2,17 @@
 
 use crate::data::Writer;
 use crate::data::publish::refused;
-use crate::data::write::{Admitted, FILE_BYTES_MAX};
+use crate::data::write::Admitted;
 use crate::data::writeback::Put;
 use crate::garbage::Unnamed;
 use crate::inode::Inode;
 use crate::tables::session::unexpected;
 use crate::types::{Error, Result, WriteArgs};
-use holdfast_meta_client::{MetaError, Use};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_client::space::{Claim, Reservation};
 use holdfast_objstore_proto::StripeMeta;
 use holdfast_objstore_proto::meta::{ANY_NUMBER, CHUNK_BYTES, Command, Extent, Inline, Publish, Reply, WriteMode};
 use holdfast_objstore_proto::stripe::{INLINE_BYTES_MAX, STRIPE_BYTES_MAX};
 use std::sync::Arc;
-
-/// Tries to publish a write against others who publish to the same file, below format level 5.
-const THROUGH_TRIES: usize = 1000;
 
 impl Writer {
     /// Without a grant: durable and published before the reply, against others who may do the same. False: a grant came meanwhile, under which others of
@@ -51,59 +46,46 @@ impl Writer {
             return Err(Error::Io);
         }
         s.drain_unless_stalled().await?;
-        let (len, is_one_command) = (data.len() as u64, s.meta.has(Feature::Shares));
-        let _order = if is_one_command { None } else { Some(inode.order.lock().await) };
-        let publish = |number, at: u64| {
-            let (extents, now) = (extents_over(at, bare.iter().chain(&stripes)), self.tables.now());
-            let (stripes, inline) = (stripes.clone(), inline.clone());
-            Publish { ino: inode.ino, number, extents, stripes, inline, size: at + len, mtime: now, ctime: now, clear_suid: kill_suidgid }
-        };
-        for _ in 0..THROUGH_TRIES {
-            let command = match offset {
-                Some(at) if is_one_command => Command::Write(WriteMode::At, publish(ANY_NUMBER, at)),
-                None if is_one_command => Command::Write(WriteMode::Append, publish(ANY_NUMBER, 0)),
-                _ => {
-                    let granting = self.delegations.granting();
-                    let (attr, grant) = s.meta.getattr(inode.ino).await.map_err(|e| self.delegations.meta_error(&s, e))?;
-                    self.delegations.granted(&s, &granting, inode, &attr, grant, Use::Read);
-                    let publish = publish(attr.number + 1, offset.unwrap_or(attr.size));
-                    if publish.size > FILE_BYTES_MAX {
-                        return Err(Error::FileTooLarge);
-                    }
-                    Command::Publish(Publish { size: publish.size.max(attr.size), ..publish })
-                }
-            };
-            let Some(_publishing) = PublishingThrough::begin(inode) else { return Ok(false) };
-            self.tables.metrics().vfs_publishes.inc();
-            written.named();
 
-            let answer = self.submit_flushed(&s, command, resumptions).await;
-            if answer.as_ref().is_err_and(refused) {
-                written.stripes = stripes.clone();
-            }
-            match answer {
-                Ok(Reply::Attr(attr)) => {
-                    let end = offset.map_or(attr.size, |at| at + len);
-                    self.delegations.learned(&s, inode, &attr);
-                    let mut st = inode.state.lock();
-                    write.place(&mut st, end - len);
-                    st.data.map.forget();
-                    st.kept_meanwhile(&(end - len..end));
-                    if st.lease.is_held() && !s.is_over() {
-                        // A grant that came since may have been written under; that is no reason to hide this.
-                        if let Some(own) = st.attr.as_mut().filter(|own| own.change <= attr.change) {
-                            own.size = own.size.max(end);
-                        }
-                    }
-                    return Ok(true);
-                }
-                Ok(other) => return Err(unexpected(other)),
-                Err(MetaError::PublishRefused(_)) if !is_one_command => tokio::task::yield_now().await,
-                Err(e) => return Err(self.delegations.meta_error(&s, e)),
+        let (len, at, now) = (data.len() as u64, offset.unwrap_or(0), self.tables.now());
+        let publish = Publish {
+            ino: inode.ino,
+            number: ANY_NUMBER,
+            extents: extents_over(at, bare.iter().chain(&stripes)),
+            stripes: stripes.clone(),
+            inline,
+            size: at + len,
+            mtime: now,
+            ctime: now,
+            clear_suid: kill_suidgid,
+        };
+        let command = Command::Write(if offset.is_some() { WriteMode::At } else { WriteMode::Append }, publish);
+        let Some(_publishing) = PublishingThrough::begin(inode) else { return Ok(false) };
+        self.tables.metrics().vfs_publishes.inc();
+        written.named();
+
+        let answer = self.submit_flushed(&s, command, resumptions).await;
+        if answer.as_ref().is_err_and(refused) {
+            written.stripes = stripes;
+        }
+        let attr = match answer.map_err(|e| self.delegations.meta_error(&s, e))? {
+            Reply::Attr(attr) => attr,
+            other => return Err(unexpected(other)),
+        };
+
+        let end = offset.map_or(attr.size, |at| at + len);
+        self.delegations.learned(&s, inode, &attr);
+        let mut st = inode.state.lock();
+        write.place(&mut st, end - len);
+        st.data.map.forget();
+        st.kept_meanwhile(&(end - len..end));
+        if st.lease.is_held() && !s.is_over() {
+            // A grant that came since may have been written under; that is no reason to hide this.
+            if let Some(own) = st.attr.as_mut().filter(|own| own.change <= attr.change) {
+                own.size = own.size.max(end);
             }
         }
-        tracing::warn!(inode = %inode.ino, "a write found no turn among those of others");
-        Err(Error::Io)
+        Ok(true)
     }
 }
 

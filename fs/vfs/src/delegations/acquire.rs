@@ -9,7 +9,6 @@ use crate::inode::{Inode, Scope, State};
 use crate::tables::session::Session;
 use crate::types::Result;
 use holdfast_meta_client::{Grant, Use};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Attr, InodeFlags, Kind};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -157,8 +156,8 @@ impl Delegations {
     /// page before another mount's write returns, and two mounts could each write back their own copy of it.
     /// Gives up only if the service keeps granting nothing, as it does when its table is full.
     pub(crate) async fn hold_for_page(&self, inode: &Inode, may_be_dirtied: bool) -> Result<Mode> {
-        let is_marked = self.tables.config.starts_read_only && self.tables.current_session().meta.has(Feature::LeaseMarks);
-        let only_reads = || (self.tables.config.is_scoped || is_marked) && !may_be_dirtied && inode.state.lock().writers == 0;
+        let is_reader = self.tables.config.is_scoped || self.tables.config.starts_read_only;
+        let only_reads = || is_reader && !may_be_dirtied && inode.state.lock().writers == 0;
         let using = || if only_reads() { Use::MapRead } else { Use::Map };
         for _ in 0..MAP_TRIES {
             let mode = self.hold_any(inode, using()).await?;

@@ -11,7 +11,6 @@ use crate::tables::session::Session;
 use crate::types::Result;
 use holdfast_meta_client::{Grant, Guess, GuessReply, PREFETCH_MAX, Use};
 use holdfast_objstore_base::failpoint;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Attr, Kind};
 use parking_lot::MutexGuard;
@@ -91,13 +90,13 @@ impl Delegations {
     }
 
     /// Whether a lookup should ask for the map too.
-    pub(crate) fn expects_read(&self, s: &Session) -> bool {
-        self.tables.leased && s.meta.has(Feature::Prefetches) && self.walk().credit(Want::Map) > 0
+    pub(crate) fn expects_read(&self) -> bool {
+        self.tables.leased && self.walk().credit(Want::Map) > 0
     }
 
     /// Notes that a program has to wait for the leader because of `inode`.
-    pub(crate) fn plan_guess(&self, s: &Session, inode: &Inode, want: Want) -> Plan {
-        if !self.tables.leased || !s.meta.has(Feature::Prefetches) {
+    pub(crate) fn plan_guess(&self, inode: &Inode, want: Want) -> Plan {
+        if !self.tables.leased {
             return Plan::default();
         }
         if inode.kind == Kind::Dir {
@@ -175,7 +174,7 @@ impl Delegations {
             let is_refused = std::mem::take(&mut st.session.guessed.is_refused);
             st.lease.may_cache() && !is_refused
         };
-        let plan = if may_guess { self.plan_guess(s, inode, Want::Write) } else { Plan::default() };
+        let plan = if may_guess { self.plan_guess(inode, Want::Write) } else { Plan::default() };
 
         let guesses = if plan.count > 0 { self.following(inode, plan, |st| st.may_guess_write()) } else { Vec::new() };
         if !guesses.is_empty() {
@@ -208,7 +207,7 @@ impl Delegations {
 
     /// For an open for writing. In a run of those, it asks for this file and the next ones at once. Returns the files that it got.
     pub(crate) async fn guess_opens(&self, s: &Session, inode: &Arc<Inode>) -> Vec<Arc<Inode>> {
-        if !self.tables.leased || !s.meta.has(Feature::Guesses) {
+        if !self.tables.leased {
             return Vec::new();
         }
 
@@ -251,7 +250,7 @@ impl Delegations {
         let granting = self.granting();
 
         let inos = Vec::from_iter(inodes.iter().map(|inode| inode.ino));
-        let granted = if sends_hints && s.meta.has(Feature::Guesses) {
+        let granted = if sends_hints {
             self.ask_guess(s, Guess::Upgrades { inos }).await.inodes
         } else {
             let files = s.meta.prefetch(inos, Use::Write).await.map_err(|e| self.meta_error(s, e))?;

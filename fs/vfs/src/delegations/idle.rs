@@ -5,21 +5,17 @@
 use crate::delegations::Delegations;
 use crate::delegations::walk::Want;
 use crate::inode::{Inode, State};
-use crate::tables::session::Session;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Longer than the pauses of a build or a copy, and a small part of a lease.
 const IDLE_NS: u64 = 3_000_000_000;
 
 #[derive(Default)]
 pub(super) struct WriteHolds {
-    is_kept: AtomicBool,
     /// Each inode with the boot time of its next examination. Locked after an inode.
     due: Mutex<BTreeSet<(u64, InodeId)>>,
 }
@@ -35,7 +31,7 @@ impl State {
 impl Delegations {
     /// Call it when the inode gets a write delegation, a queued change, or loses a writable handle.
     pub(crate) fn note_write_use(&self, ino: InodeId, st: &mut State) {
-        if !self.write_holds.is_kept.load(Ordering::SeqCst) || !st.lease.may_buffer() {
+        if !self.tables.leased || !st.lease.may_buffer() {
             return;
         }
 
@@ -46,13 +42,7 @@ impl Delegations {
     }
 
     /// The inodes whose write delegation is idle. One that keeps it is returned again later.
-    pub(crate) fn idle_writers(&self, s: &Session) -> Vec<Arc<Inode>> {
-        let is_wanted = self.tables.leased && s.meta.has(Feature::Downgrades);
-        let was_kept = self.write_holds.is_kept.swap(is_wanted, Ordering::SeqCst);
-        if is_wanted && !was_kept {
-            self.tables.inodes.iter().for_each(|inode| self.note_write_use(inode.ino, &mut inode.state.lock()));
-        }
-
+    pub(crate) fn idle_writers(&self) -> Vec<Arc<Inode>> {
         let now_ns = self.tables.clock.boot_ns();
         let due = Vec::from_iter(self.write_holds.due.lock().extract_if(..(now_ns + 1, InodeId(0)), |_| true));
 
@@ -62,7 +52,7 @@ impl Delegations {
             let awaited_since_ns =
                 changing.as_ref().filter(|(dir, _)| dir.state.lock().has_listed(inode.ino)).map(|(_, since_ns)| *since_ns);
             let mut st = inode.state.lock();
-            let Some(written_ns) = st.session.written_ns.filter(|_| is_wanted && st.lease.may_buffer()) else {
+            let Some(written_ns) = st.session.written_ns.filter(|_| st.lease.may_buffer()) else {
                 st.session.written_ns = None;
                 continue;
             };

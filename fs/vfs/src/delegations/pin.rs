@@ -10,7 +10,6 @@ use crate::tables::session::Session;
 use crate::types::Result;
 use futures::future::join_all;
 use holdfast_meta_client::{MetaError, MetaResult};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -97,7 +96,7 @@ impl Delegations {
     /// Pins the files that are open under a read delegation, and were `earlier` too. Returns the others, for the next call.
     pub(crate) async fn pin_lasting_reads(&self, earlier: &BTreeSet<InodeId>) -> BTreeSet<InodeId> {
         let s = self.tables.current_session();
-        if s.is_over() || !self.may_linger() || !s.meta.has(Feature::Lingering) {
+        if s.is_over() || !self.may_linger() {
             return BTreeSet::new();
         }
 

@@ -8,7 +8,6 @@ use crate::inode::{Inode, State};
 use crate::types::Result;
 use bytes::Bytes;
 use holdfast_meta_client::{ByteRanges, MetaError, Use};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Attr, TimeNs};
 use std::collections::{BTreeSet, HashMap};
@@ -122,9 +121,7 @@ impl Delegations {
         if inode.state.lock().lease.is_held() {
             return Ok(());
         }
-        if s.meta.has(Feature::Shares)
-            && let Ok(flushed) = tokio::time::timeout(FLUSH_WAIT, s.meta.flush(inode.ino)).await
-        {
+        if let Ok(flushed) = tokio::time::timeout(FLUSH_WAIT, s.meta.flush(inode.ino)).await {
             return flushed.map_err(|e| self.meta_error(&s, e));
         }
         let granting = self.granting();

@@ -38,7 +38,7 @@ pub enum Record {
         flags: i32,
     },
     /// The inode has accepted changes that are not committed. `updated_ns` is the boot time of the latest update among them,
-    /// or 0 without one. Release 0.3.0 writes 1 for any time.
+    /// or 0 without one.
     Unsynced {
         updated_ns: u64,
         ino: InodeId,

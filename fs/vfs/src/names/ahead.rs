@@ -10,7 +10,6 @@ use crate::names::guesses::Habits;
 use crate::tables::session::Session;
 use holdfast_meta_client::{DirPage, DirQuery, Guess, PREFETCH_MAX};
 use holdfast_objstore_base::failpoint;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::Kind;
@@ -98,7 +97,7 @@ impl Names {
 
     /// Call it when a program has waited for a page of `dir`.
     pub(super) fn note_missed_page(&self, s: &Arc<Session>, query: DirQuery, page: &DirPage) {
-        if !self.tables.leased || !s.meta.has(Feature::Guesses) {
+        if !self.tables.leased {
             return;
         }
 

@@ -10,7 +10,6 @@ use crate::kernel::refresh::{Outdated, Waiter};
 use crate::names::Names;
 use crate::types::{AttrReply, Caller, Error, HandleId, NodeId, Result};
 use holdfast_meta_client::Use;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Attr, AttrChange, Command, Kind, TimeNs};
 use std::sync::Arc;
 
@@ -86,7 +85,7 @@ impl Names {
             };
             change.mode = Some(without_suid(known)).filter(|mode| *mode != known);
         }
-        let command = match caller.filter(|_| change.uid.or(change.gid).is_some() && s.meta.has(Feature::QuotaCallers)) {
+        let command = match caller.filter(|_| change.uid.or(change.gid).is_some()) {
             Some(caller) => Command::SetAttrAs { ino: inode.ino, change, caller: caller.uid },
             None => Command::SetAttr { ino: inode.ino, change },
         };

@@ -9,7 +9,6 @@ use crate::types::{Error, Result};
 use bytes::Bytes;
 use holdfast_meta_client::Claim;
 use holdfast_meta_client::rules::{self, New};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Amount, Attr, BATCH_STEPS_MAX, Change, Kind, Step};
 use std::sync::Arc;
@@ -45,8 +44,8 @@ impl State {
 }
 
 impl Names {
-    fn may_claim(&self, s: &Session, dir: &Inode, feature: Feature) -> bool {
-        self.tables.is_shared() && s.meta.has(feature) && self.commits.is_queueing(s) && !dir.state.lock().lease.is_held()
+    fn may_claim(&self, s: &Session, dir: &Inode) -> bool {
+        self.tables.is_shared() && self.commits.is_queueing(s) && !dir.state.lock().lease.is_held()
     }
 
     /// Like `queue_create`, without the directory's delegation.
@@ -57,7 +56,7 @@ impl Names {
         create: &Change,
     ) -> Result<Option<(Arc<Inode>, Attr)>> {
         let &Change::Create { ref name, ino, kind, .. } = create else { return Ok(None) };
-        if !self.may_claim(s, dir, Feature::Shares) {
+        if !self.may_claim(s, dir) {
             return Ok(None);
         }
         let creating = Creating::begin(dir, ino);
@@ -114,7 +113,7 @@ impl Names {
         name: &Bytes,
         new_name: Option<&Bytes>,
     ) -> Result<bool> {
-        if !self.may_claim(s, dir, Feature::QueuedMoves) {
+        if !self.may_claim(s, dir) {
             return Ok(false);
         }
 

@@ -15,7 +15,6 @@ use crate::types::{Error, Result};
 use bytes::Bytes;
 use holdfast_meta_client::rules::{self, New};
 use holdfast_meta_client::{CREATOR_STAMP, Grant, MetaResult, Use};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Attr, AttrChange, Change, InodeFlags, Kind, Step, TimeNs};
 use smallvec::SmallVec;
@@ -40,11 +39,6 @@ impl State {
     /// A copy of the attributes with the `ctime` of a change at `now`, if changes may be queued. It is stored once every rule has passed.
     pub(super) fn draft(&self, s: &Session, now: TimeNs) -> Option<Attr> {
         self.attr.as_ref().filter(|_| self.may_queue(s)).map(|attr| Attr { ctime: attr.ctime.max(now), ..attr.clone() })
-    }
-
-    /// The same for an inode that is about to lose a name. From format level 6 on, the commit pins it if it is open.
-    pub(super) fn draft_of_victim(&self, s: &Session, now: TimeNs) -> Option<Attr> {
-        self.draft(s, now).filter(|_| !self.needs_pin() || s.meta.has(Feature::QueuedMoves))
     }
 
     /// The draft of a directory that has gained an entry.
@@ -139,10 +133,9 @@ impl Names {
         Ok(self.commits.is_queueing(s) && inode.state.lock().may_queue(s))
     }
 
-    /// Prepares an inode for the loss of a name.
+    /// Prepares an inode for the loss of a name. If it is open, the commit pins it.
     pub(super) async fn delegate_victim(&self, s: &Arc<Session>, victim: &Found<'_>) -> Result<bool> {
         match self.delegate(s, &victim.inode).await {
-            Ok(true) => Ok(s.meta.has(Feature::QueuedMoves) || self.delegations.pin(s, &victim.inode).await.is_ok()),
             Err(Error::Stale) => Ok(false),
             other => other,
         }
@@ -202,7 +195,7 @@ impl Names {
         let (mut parent, mut st, now) = (dir.state.lock(), inode.state.lock(), self.tables.now());
         // The reaper may have freed an unnamed file that is not open.
         let is_first_name = st.is_nameless();
-        let is_kept = !is_first_name || s.meta.has(Feature::QueuedMoves) && st.is_kept_open();
+        let is_kept = !is_first_name || st.is_kept_open();
         let drafts = parent.draft_with_entry(s, name, inode.kind, now).zip(st.draft(s, now).filter(|_| is_kept));
         // Only the service can tell whether any other link crosses the border of a directory quota.
         let has_one_scope = parent.namespace.quota == st.namespace.quota && st.namespace.quota != Scope::Unknown;
@@ -237,7 +230,7 @@ impl Names {
         let (inode, mut parent, now) = (&victim.inode, dir.state.lock(), self.tables.now());
         let Some(mut dir_attr) = parent.draft(s, now).filter(|_| parent.slot(name) == Slot::Present(inode.ino)) else { return Ok(false) };
         let mut st = inode.state.lock();
-        let Some(mut attr) = st.draft_of_victim(s, now) else { return Ok(false) };
+        let Some(mut attr) = st.draft(s, now) else { return Ok(false) };
         remove_entry(&mut dir_attr, &mut attr, matches!(change, Change::Rmdir { .. }), now).map_err(from_meta)?;
         st.note_removed_link(inode.kind, dir.ino, name, attr.nlink);
         (parent.attr, st.attr) = (Some(dir_attr), Some(attr));
@@ -284,7 +277,7 @@ impl Names {
 
         if size >= st.data.committed_size() {
             self.resize(s, inode, &mut st, size);
-        } else if size == 0 && is_small && is_at_rest && s.meta.has(Feature::QueuedMoves) {
+        } else if size == 0 && is_small && is_at_rest {
             let now = self.tables.now();
             let Some(number) = st.empty(now) else { return Ok(None) };
             self.commits.enqueue(

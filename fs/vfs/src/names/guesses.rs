@@ -8,7 +8,6 @@ use crate::names::dircache::Slot;
 use crate::tables::session::Session;
 use crate::types::Result;
 use bytes::Bytes;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use std::sync::Arc;
 
@@ -43,7 +42,7 @@ impl Names {
             Some(Slot::Unknown) => return self.guess_entries(s, dir).await,
             Some(Slot::Present(ino)) => ino,
         };
-        let is_listed = s.meta.has(Feature::Guesses) && dir.state.lock().listed().is_some_and(|listed| listed.contains(ino));
+        let is_listed = dir.state.lock().listed().is_some_and(|listed| listed.contains(ino));
         match self.tables.cached_inode(ino) {
             _ if is_listed => self.guess_listed(s, dir, ino).await,
             Some(inode) => self.guess_siblings(s, &inode).await,
@@ -89,11 +88,7 @@ impl Names {
 
     /// For a miss of an inode whose delegation has ended. Those of its siblings have often ended with it.
     pub(super) async fn guess_siblings(&self, s: &Session, inode: &Inode) {
-        if !s.meta.has(Feature::Guesses) {
-            return;
-        }
-
-        let plan = self.delegations.plan_guess(s, inode, Want::Name);
+        let plan = self.delegations.plan_guess(inode, Want::Name);
         let siblings = self.delegations.following(inode, plan, |st| st.may_guess_attributes());
         let others = siblings.into_iter().map(|sibling| sibling.ino).collect();
         let described = self.delegations.describe(s, inode.ino, others, plan).await;

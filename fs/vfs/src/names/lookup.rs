@@ -145,7 +145,7 @@ impl Names {
                 }
             }
         }
-        let looked = if self.delegations.expects_read(s) {
+        let looked = if self.delegations.expects_read() {
             s.meta.lookup_with_map(dir.ino, name.clone()).await
         } else {
             s.meta.lookup(dir.ino, name.clone()).await.map(|looked| (looked, None))

@@ -12,7 +12,6 @@ use crate::types::Result;
 use bytes::Bytes;
 use holdfast_meta_client::MetaResult;
 use holdfast_meta_client::rules::{self, Renaming};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Attr, Change, Kind, RenameMode, Step, TimeNs};
 use smallvec::SmallVec;
@@ -69,7 +68,7 @@ impl Names {
     /// False if the rename has to be a command.
     pub(super) async fn queue_rename(&self, s: &Arc<Session>, rename: Rename<'_>) -> Result<bool> {
         let Rename { from, to, mode, .. } = rename;
-        if mode == RenameMode::Exchange || rename.is_across() && !s.meta.has(Feature::QueuedMoves) || !self.delegate(s, from.dir).await? {
+        if mode == RenameMode::Exchange || !self.delegate(s, from.dir).await? {
             return Ok(false);
         }
 
@@ -151,7 +150,7 @@ impl Names {
             None => None,
         };
         let mut replaced_attr = match &replaced {
-            Some(replaced) => Some(replaced.draft_of_victim(s, now)?),
+            Some(replaced) => Some(replaced.draft(s, now)?),
             None => None,
         };
         let attr = st.draft(s, now)?;

@@ -10,7 +10,6 @@ use crate::types::{Error, Result};
 use bytes::Bytes;
 use holdfast_meta_client::rules;
 use holdfast_objstore_base::failpoint;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Command, Kind, Reply};
 use std::sync::Arc;
 
@@ -39,18 +38,16 @@ impl Names {
 
     fn may_overtake(&self, s: &Session, dir: &Inode, name: &Bytes, victim: &Inode) -> bool {
         // The leader would first recall a share of this mount, and that recall waits for the queue.
-        let has_busy_share = |inode: &Inode| {
-            let st = inode.state.lock();
+        let has_busy_share = {
+            let st = victim.state.lock();
             st.lease.share().is_some() && !st.is_clean()
         };
         let is_touched = {
             let st = victim.state.lock();
             !s.queue.is_committed(st.namespace.last_essential_step()) || self.tables.keeps_versions() && !st.is_clean()
         };
-        // From this level on, the recall of a directory's share does not keep the command waiting.
-        let is_blocked = has_busy_share(victim) || has_busy_share(dir) && !s.meta.has(Feature::WaitingNames);
 
-        victim.kind != Kind::Dir && !is_touched && !s.queue.changes(dir.ino, Some(name)) && !is_blocked
+        victim.kind != Kind::Dir && !is_touched && !s.queue.changes(dir.ino, Some(name)) && !has_busy_share
     }
 
     /// The leader's attributes lack the queued changes, so a directory that has some keeps its own.

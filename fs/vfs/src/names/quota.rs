@@ -15,7 +15,7 @@ use crate::tables::session::Session;
 use crate::types::{Error, Result};
 use allowance::{ANSWER_NS, Allowances, Charged, Taken};
 use futures::stream::{self, StreamExt};
-use holdfast_meta_client::{MetaError, MetaResult, QuotaWriters, rules};
+use holdfast_meta_client::{MetaResult, QuotaWriters, rules};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{AccountId, Amount, Attr, AttrChange, Owner, ProjectId, QuotaOwner, QuotaTarget, QuotaView};
 use parking_lot::Mutex;
@@ -24,9 +24,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// The wait for deleted files below format level 9, where the leader cannot release them. It covers two grace periods of the leader's reaper.
-const REAPER_WAIT: Duration = Duration::from_secs(5);
-const REAPER_POLL: Duration = Duration::from_millis(50);
 /// The pause while the mount's other operations fill the window.
 const WINDOW_POLL: Duration = Duration::from_millis(1);
 const SYNCS_AT_ONCE: usize = 16;
@@ -61,14 +58,6 @@ fn target_of(inode: &Inode) -> QuotaTarget {
     match st.namespace.quota {
         Scope::Known { project, .. } if st.namespace.creation > 0 => QuotaTarget::Project(project),
         _ => QuotaTarget::Inode(inode.ino),
-    }
-}
-
-fn or_unlimited<T: Default>(answer: MetaResult<T>) -> MetaResult<T> {
-    match answer {
-        // The format level has no quotas, or the mount's cluster map does not show the upgrade yet.
-        Err(MetaError::NeedsUpgrade) => Ok(T::default()),
-        answer => answer,
     }
 }
 
@@ -172,7 +161,6 @@ impl Names {
         }
 
         let mut has_committed = false;
-        let mut waited = Duration::ZERO;
         loop {
             let s = self.delegations.session().await?;
             let committed = allowances.committed(owner);
@@ -184,15 +172,11 @@ impl Names {
                 Err(account) => account,
             };
 
-            if has_committed && view.has_room(need) {
-                tokio::time::sleep(WINDOW_POLL).await;
-            } else if has_committed {
-                if waited >= REAPER_WAIT || !view.is_reaping || !view.lacks_room_beside_deletions(need) {
+            if has_committed {
+                if !view.has_room(need) {
                     return Err(Error::QuotaExceeded);
                 }
-                waited += REAPER_POLL;
-                s.meta.progress(inode.ino);
-                tokio::time::sleep(REAPER_POLL).await;
+                tokio::time::sleep(WINDOW_POLL).await;
             }
             // This also commits the deletions that are still queued.
             s.telling(inode.ino, self.commit_acknowledged(&s, account)).await?;
@@ -208,7 +192,7 @@ impl Names {
     /// The same, with their usage and that of `owner`.
     async fn ask(&self, s: &Session, inode: &Inode, owner: Owner) -> Result<(QuotaView, QuotaWriters, Scope)> {
         let grant = inode.state.lock().lease.current();
-        let asked = or_unlimited(s.telling(inode.ino, s.meta.quota_window(self.tables.bucket.id, target_of(inode), owner)).await);
+        let asked = s.telling(inode.ino, s.meta.quota_window(self.tables.bucket.id, target_of(inode), owner)).await;
         let (view, writers) = asked.map_err(|e| self.delegations.meta_error(s, e))?;
         self.quotas.allowances.note_revision(&view);
 
@@ -223,7 +207,7 @@ impl Names {
     }
 
     pub(super) async fn quota_view(&self, s: &Session, inode: &Inode) -> MetaResult<QuotaView> {
-        or_unlimited(s.meta.quota(self.tables.bucket.id, target_of(inode)).await)
+        s.meta.quota(self.tables.bucket.id, target_of(inode)).await
     }
 
     /// Commits the queue, and the data that the mount has acknowledged for the account.

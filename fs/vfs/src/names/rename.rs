@@ -8,7 +8,6 @@ use crate::names::moves::{Place, Rename};
 use crate::names::{Names, check_name};
 use crate::tables::session::{Session, unexpected};
 use crate::types::{Caller, Error, RenameArgs, Result};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Command, Kind, Owner, RenameMode, Reply};
 use std::pin::pin;
 use std::sync::Arc;
@@ -19,17 +18,9 @@ impl Names {
         self.rename_leaving(None, a).await
     }
 
-    /// RENAME_WHITEOUT, which `a.flags` leaves out. Below format level 3 it is `Invalid`, as on a filesystem without whiteouts.
+    /// RENAME_WHITEOUT, which `a.flags` leaves out.
     pub async fn rename_with_whiteout(&self, caller: Caller, a: RenameArgs) -> Result<()> {
-        match self.rename_leaving(Some(Owner { uid: caller.uid, gid: caller.gid }), a).await {
-            Err(Error::NotSupported) => {
-                tracing::warn!(
-                    "RENAME_WHITEOUT, which an overlayfs upper layer needs, requires format level 3: run `holdfast admin upgrade`"
-                );
-                Err(Error::Invalid)
-            }
-            result => result,
-        }
+        self.rename_leaving(Some(Owner { uid: caller.uid, gid: caller.gid }), a).await
     }
 
     /// `whiteout` is the owner of the whiteout to leave, if any.
@@ -76,10 +67,8 @@ impl Names {
         if mode == RenameMode::Replace
             && let Some(moved) = self.unsettled_replacement(s, from, to).await?
         {
-            let may_follow = whiteout.is_none()
-                && s.meta.has(Feature::QueuedMoves)
-                && !self.losses.has_foreign_loss(&moved.inode)
-                && moved.inode.state.lock().may_replace_in_order();
+            let may_follow =
+                whiteout.is_none() && !self.losses.has_foreign_loss(&moved.inode) && moved.inode.state.lock().may_replace_in_order();
             if may_follow && self.queue_rename(s, Rename { follows_data: true, ..rename }).await? {
                 return Ok(());
             }

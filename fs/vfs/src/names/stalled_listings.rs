@@ -9,7 +9,6 @@ use crate::names::dircache::FIRST_COOKIE;
 use crate::tables::session::Session;
 use crate::types::{Error, Result};
 use holdfast_meta_client::{DirPage, DirQuery, Grant, NameChanges};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::DirEntry;
 use std::collections::VecDeque;
@@ -143,5 +142,5 @@ fn queued_names(s: &Session, dir: &Inode) -> Option<NameChanges> {
         return None;
     }
 
-    if st.lease.is_held() { Some(s.queue.changed_names(dir.ino)) } else { s.meta.has(Feature::WaitingNames).then(NameChanges::new) }
+    Some(if st.lease.is_held() { s.queue.changed_names(dir.ino) } else { NameChanges::new() })
 }

@@ -8,7 +8,6 @@ use crate::tables::session::Session;
 use crate::types::{Error, Result};
 use bytes::Bytes;
 use holdfast_meta_client::rules;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Change, Step};
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +29,7 @@ async fn wait_while(s: &Session, dir: &Inode, condition: impl Fn(&mut State) -> 
 impl Names {
     /// `change` is the Unlink or Rmdir of `name`. Returns false, and changes nothing, unless the name is among the reported ones.
     pub(super) async fn queue_waiting_removal(&self, s: &Arc<Session>, dir: &Arc<Inode>, name: &Bytes, change: &Change) -> Result<bool> {
-        if !s.meta.has(Feature::WaitingNames) || !s.queue.changes(dir.ino, Some(name)) {
+        if !s.queue.changes(dir.ino, Some(name)) {
             return Ok(false);
         }
         let _ = tokio::time::timeout(FIRST_REPORT_WAIT, wait_while(s, dir, |st| awaits_first_report(st))).await;
@@ -53,7 +52,7 @@ impl Names {
         let mut parent = dir.state.lock();
         let mut st = inode.state.lock();
         let is_waiting = parent.session.has_reported_names() && s.queue.changed_entry(dir.ino, name) == Some(entry);
-        let Some(mut attr) = st.draft_of_victim(s, now).filter(|_| is_queueing && is_waiting) else { return Ok(None) };
+        let Some(mut attr) = st.draft(s, now).filter(|_| is_queueing && is_waiting) else { return Ok(None) };
         rules::check_removal(&attr, matches!(change, Change::Rmdir { .. }))
             .and_then(|()| rules::drop_link(&mut attr))
             .map_err(crate::error::from_meta)?;

@@ -9,7 +9,6 @@ use crate::tables::session::Session;
 use crate::types::Result;
 use bytes::Bytes;
 use holdfast_meta_client::rules::{self, New};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Attr, Change, InodeFlags, Kind, Owner, Step};
 use std::sync::Arc;
@@ -24,7 +23,7 @@ impl Names {
         mode: u32,
         owner: Owner,
     ) -> Result<Option<(Arc<Inode>, Attr)>> {
-        if !s.meta.has(Feature::QueuedMoves) || !self.delegate(s, dir).await? {
+        if !self.delegate(s, dir).await? {
             return Ok(None);
         }
         let Some(_reserved) = self.reserve_entry(dir, owner).await? else { return Ok(None) };

@@ -6,7 +6,6 @@ use crate::names::Names;
 use crate::tables::session::Session;
 use crate::types::{Error, NodeId, Result, SetXattrArgs};
 use bytes::Bytes;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{
     Acl, Attr, AttrChange, Change, Command, InodeFlags, SetXattr, Step, XATTR_ACCESS_ACL, XATTR_CAPABILITY, XATTR_DEFAULT_ACL,
     XattrCondition, xattr_flag,
@@ -115,7 +114,7 @@ impl Names {
         let is_plain = xattr_flag(&change.name) == InodeFlags::OTHER_XATTRS
             && change.value.as_ref().is_none_or(|value| value.len() <= QUEUED_BYTES_MAX);
         let is_new = inode.state.lock().namespace.is_being_created();
-        if !is_plain || !is_new || !s.meta.has(Feature::QueuedMoves) || !self.delegate(s, inode).await? {
+        if !is_plain || !is_new || !self.delegate(s, inode).await? {
             return Ok(false);
         }
         if inode.state.lock().known_xattrs().is_none() {

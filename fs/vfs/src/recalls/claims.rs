@@ -6,7 +6,6 @@ use crate::recalls::Recalls;
 use crate::tables::session::Session;
 use crate::types::Result;
 use holdfast_meta_client::{Claim, Claimed};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Attr, InodeFlags, Kind};
 use std::ops::Range;
 use std::sync::{Arc, Weak};
@@ -53,9 +52,6 @@ impl Recalls {
     /// For a write that got `attr` instead of the delegation. An append has no range.
     pub(crate) async fn claim_range(&self, inode: &Arc<Inode>, range: Option<Range<u64>>, attr: &Attr) -> Result<RangeClaim> {
         let (s, now) = (self.delegations.session().await?, self.tables.boot_time());
-        if !s.meta.has(Feature::Shares) {
-            return Ok(RangeClaim::Refused);
-        }
 
         let (share, claim) = {
             let mut st = inode.state.lock();

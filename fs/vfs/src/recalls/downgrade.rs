@@ -15,7 +15,7 @@ impl Recalls {
             return;
         }
 
-        for inode in self.delegations.idle_writers(&s) {
+        for inode in self.delegations.idle_writers() {
             let (stamp, has_mapped_stores) = {
                 let mut st = inode.state.lock();
                 if s.is_over() {

@@ -10,7 +10,6 @@ use crate::tables::session::Session;
 use crate::types::Result;
 use holdfast_meta_client::WaitingNames;
 use holdfast_objstore_base::failpoint;
-use holdfast_objstore_base::level::Feature;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -26,7 +25,7 @@ impl Recalls {
             return committed;
         }
 
-        if s.meta.has(Feature::WaitingNames) && begin_reports(s, dir, stamp) {
+        if begin_reports(s, dir, stamp) {
             self.tables.runtime.spawn(keep_reporting(self.me.clone(), s.clone(), dir.clone(), stamp));
         }
         s.queue.commit_through(queued).await

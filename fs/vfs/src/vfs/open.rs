@@ -13,7 +13,6 @@ use crate::types::{
 use crate::vfs::Vfs;
 use bytes::Bytes;
 use holdfast_meta_client::Use;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::Kind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -83,8 +82,7 @@ impl Vfs {
 
             // Pages need a delegation, so a reader with pages would take the file from its writer again and again.
             let is_contended = inode.state.lock().session.is_contended();
-            let follows_writer =
-                is_contended && !writes && self.tables.is_shared() && s.meta.has(Feature::Shares) && !s.meta.delegations().crowded;
+            let follows_writer = is_contended && !writes && self.tables.is_shared() && !s.meta.delegations().crowded;
             let mode = self.delegations.hold(inode, if writes { Use::Write } else { Use::Read }).await?;
             self.kernel.check_retained_pages(inode).await;
             if writes && self.tables.keeps_versions() {

@@ -184,7 +184,7 @@ impl Vfs {
         self.delegations.fail_holders(&lost, &legacy.lock_users);
         match &taken {
             Ok(_) => self.delegations.adopt_locks(&kept, &legacy.lock_users),
-            Err(MetaError::Stale | MetaError::NeedsUpgrade | MetaError::NotPermitted) => {
+            Err(MetaError::Stale | MetaError::NotPermitted) => {
                 tracing::warn!(locks = legacy.locks.len(), "the previous session could not be taken over, so its locks are lost");
                 self.losses.stop_if_lost(cause, &[], &Vec::from_iter(lost.iter().map(|lock| lock.owner.ino)));
                 cached.iter().for_each(|inode| inode.state.lock().kernel.session_ended(s.generation));

@@ -10,7 +10,6 @@ use crate::inode::{Inode, without_suid};
 use crate::types::{AttrReply, Caller, Error, NodeId, Result, SetAttrArgs, SetTime};
 use crate::vfs::Vfs;
 use holdfast_meta_client::{MetaError, Use};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{ANY_NUMBER, AttrChange, Command, Kind, Reply, TimeNs};
 use std::sync::Arc;
 
@@ -104,7 +103,7 @@ impl Vfs {
                         return Ok(None);
                     }
                     // Writes that need no number would otherwise win every time.
-                    if s.meta.has(Feature::Shares) { ANY_NUMBER } else { attr.number + 1 }
+                    ANY_NUMBER
                 }
             };
             match s.submit(Command::Truncate { ino: inode.ino, number: next, size, mtime: now }).await {

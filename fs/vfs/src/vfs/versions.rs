@@ -5,7 +5,6 @@ use crate::types::{NodeId, Result};
 use crate::vfs::Vfs;
 use holdfast_meta_client::QUIET_NS;
 use holdfast_objstore_base::detach::Detach;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{
     Command, HistoryChange, HistoryCursor, HistoryPage, MetaError, MetaResult, User, UserQuery, UserRequest, Versioning,
@@ -22,9 +21,6 @@ impl Vfs {
     /// One page of `holdfast versions` for a user.
     pub async fn history(&self, user: User, request: UserRequest, cursor: HistoryCursor) -> MetaResult<HistoryPage> {
         let s = self.delegations.session().await.map_err(|_| MetaError::Evicted)?;
-        if !s.meta.has(Feature::Undelete) {
-            return Err(MetaError::NeedsUpgrade);
-        }
         // For a listing, the leader calls back only what this mount holds alone. Changes in a shared directory are queued too.
         if request.restore.is_none() && cursor.key.is_empty() {
             let _ = s.drain_unless_stalled().await;
@@ -41,7 +37,7 @@ impl Vfs {
         };
 
         let s = self.delegations.session().await?;
-        if !was_closed() || !s.meta.has(Feature::Undelete) {
+        if !was_closed() {
             return Ok(());
         }
         let mut attr = self.delegations.current_attr(inode).await?;
@@ -66,8 +62,7 @@ impl Vfs {
     /// A write has failed for lack of space, so the file's next version is incomplete. The writer has its error already.
     pub async fn note_refused_write(&self, node: NodeId) {
         let s = self.tables.current_session();
-        if s.meta.has(Feature::Undelete)
-            && s.meta.protection(self.tables.bucket.id).await.is_ok_and(|protection| protection.versioning != Versioning::Off)
+        if s.meta.protection(self.tables.bucket.id).await.is_ok_and(|protection| protection.versioning != Versioning::Off)
             && let Ok(inode) = self.tables.inode(node)
         {
             // A writer can be refused any number of times during a stall. One waiting mark covers them all.

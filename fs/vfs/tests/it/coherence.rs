@@ -389,7 +389,6 @@ async fn denied(rig: &Rig, m: &Mount, slow: &Slow, flags: i32) -> (holdfast_fs_v
     m.put(f, 0, vec![1; 100]).await;
     soon(rig.admin.getattr(InodeId(f.0.0))).await.unwrap();
     slow.deny(true);
-    slow.shut(At::GetAttr);
     f
 }
 
@@ -398,19 +397,20 @@ async fn a_write_through_that_a_grant_overtakes_begins_again_under_it() {
     let rig = Rig::new().await;
     let (m, slow) = rig.mount_slow().await;
     let f = denied(&rig, &m, &slow, libc::O_RDWR | libc::O_APPEND).await;
+    let hold = rig.fake.hold(Point::Write);
     let through = tokio::spawn({
-        let (vfs, args) = (m.vfs.clone(), WriteArgs { append: true, ..m.args(f, 0, vec![2; 100]) });
+        let (vfs, args) = (m.vfs.clone(), WriteArgs { append: true, ..m.args(f, 0, vec![2; 50_000]) });
         async move { vfs.write(args).await }
     });
-    slow.parked(At::GetAttr).await;
+    soon(rig.fake.parked(Point::Write, 1)).await;
     slow.deny(false);
     // The appends of one handle take turns.
     let second = (f.0, m.open_as(f.0, libc::O_WRONLY | libc::O_APPEND).await);
     m.write(WriteArgs { append: true, ..m.args(second, 0, vec![3; 50]) }).await.unwrap();
-    slow.open(At::GetAttr);
-    assert_eq!(soon(through).await.unwrap(), Ok(100));
-    let want = [vec![1; 100], vec![3; 50], vec![2; 100]].concat();
-    assert_eq!(m.get(f, 0, 1000).await, want);
+    drop(hold);
+    assert_eq!(soon(through).await.unwrap(), Ok(50_000));
+    let want = [vec![1; 100], vec![3; 50], vec![2; 50_000]].concat();
+    assert_eq!(m.get(f, 0, 60_000).await, want);
     assert_eq!(rig.gateway_read(InodeId(f.0.0)).await, want);
 }
 
@@ -419,6 +419,7 @@ async fn a_truncation_that_a_grant_overtakes_cuts_what_was_written_under_it() {
     let rig = Rig::new().await;
     let (m, slow) = rig.mount_slow().await;
     let f = denied(&rig, &m, &slow, libc::O_RDWR).await;
+    slow.shut(At::GetAttr);
     let cut = tokio::spawn({
         let vfs = m.vfs.clone();
         let to = holdfast_fs_vfs::SetAttrArgs { size: Some(10), ..Default::default() };

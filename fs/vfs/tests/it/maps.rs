@@ -107,7 +107,7 @@ async fn a_new_mount_loads_a_large_map_in_pages_as_far_as_it_fits() {
         "{misses} misses, {pages} pages, {peak} of {map_cache_bytes} bytes"
     );
 
-    // This wrapper has no pages, like an older leader, so the mount loads one chunk after the other.
+    // This wrapper has no pages, so the mount loads one chunk after the other.
     let (misses, pages, ..) = read(rig.mount_slow().await.0).await;
     assert!(misses + pages <= 40, "{misses} misses, {pages} pages");
 }

@@ -167,9 +167,18 @@ impl Cluster {
     }
 
     pub async fn mount_with(&self, address: &str, budget: u64, config: Config) -> Mount {
+        self.mount_through(self.remote(address), budget, config).await
+    }
+
+    /// A mount in the leader's process.
+    pub async fn mount_on_leader(&self) -> Mount {
+        self.mount_through(self.leader(), 256 << 20, Config::default()).await
+    }
+
+    async fn mount_through(&self, service: Arc<dyn MetaService>, budget: u64, config: Config) -> Mount {
         let kernel = Arc::new(Kernel::default());
         let (budget, clock) = (Budget::new(budget), self.clock.clone());
-        let vfs = Vfs::connect(self.remote(address), self.fake.clone(), name("home"), kernel.clone(), budget, clock, config);
+        let vfs = Vfs::connect(service, self.fake.clone(), name("home"), kernel.clone(), budget, clock, config);
         Mount { vfs: vfs.await.unwrap(), kernel }
     }
 }

@@ -1,11 +1,12 @@
 //! A wrapper that delays the metadata service's answers where a test asks for it. Its mounts queue nothing, so each change passes a gate.
 
 use bytes::Bytes;
-use holdfast_meta_client::{DirPage, DirQuery, Grant, Looked, Meta, MetaService, SessionEvents, Use};
+use holdfast_meta_client::{Claim, Claimed, DirPage, DirQuery, Grant, Looked, Meta, MetaService, SessionEvents, Use};
 use holdfast_meta_server::Service;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::meta::{
-    Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, MetaResult, Name, ObjectInfo, Reply, Upload, UploadPart,
+    Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, MetaResult, Name, ObjectInfo, QuotaTarget, QuotaView, Reply,
+    Upload, UploadPart,
 };
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
 use std::ops::Range;
@@ -215,10 +216,10 @@ impl Meta for SlowMeta {
         Box::pin(async move {
             match &command {
                 Command::Truncate { .. } => self.gates.pass(At::Truncate).await,
-                Command::Publish(_) => self.gates.pass(At::Publish).await,
+                Command::Publish(_) | Command::Write(..) => self.gates.pass(At::Publish).await,
                 _ => (),
             }
-            let publish = matches!(command, Command::Publish(_));
+            let publish = matches!(command, Command::Publish(_) | Command::Write(..));
             let answer = self.inner.submit(command).await;
             if publish {
                 self.gates.pass(At::Published).await;
@@ -228,6 +229,15 @@ impl Meta for SlowMeta {
     }
     fn acquire(&self, ino: InodeId, using: Use) -> BoxFuture<'_, MetaResult<(Attr, Grant)>> {
         Box::pin(async move { self.inner.acquire(ino, using).await.map(|answer| self.denied(ino, answer)) })
+    }
+    fn claim(&self, ino: InodeId, claim: Claim) -> BoxFuture<'_, MetaResult<Claimed>> {
+        self.inner.claim(ino, claim)
+    }
+    fn flush(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<()>> {
+        self.inner.flush(ino)
+    }
+    fn quota(&self, bucket: BucketId, target: QuotaTarget) -> BoxFuture<'_, MetaResult<QuotaView>> {
+        self.inner.quota(bucket, target)
     }
     fn release(&self, inos: Vec<InodeId>) {
         self.inner.release(inos)

@@ -39,7 +39,7 @@ impl Reader {
         if inode.state.lock().session.guessed.is_map_coming {
             inode.until(|st| (!st.session.guessed.is_map_coming).then_some(())).await;
         } else {
-            let plan = self.delegations.plan_guess(s, inode, Want::Map);
+            let plan = self.delegations.plan_guess(inode, Want::Map);
             let mut coming = Coming(self.delegations.following(inode, plan, |st| self.choose_map(st)));
             if !coming.0.is_empty() {
                 coming.0.insert(0, inode.clone());

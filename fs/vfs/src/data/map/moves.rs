@@ -7,7 +7,6 @@ use crate::data::Reader;
 use crate::data::map::background::Paging;
 use crate::data::map::chunk_range;
 use crate::inode::{Inode, State};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::{exec, failpoint};
 use holdfast_objstore_proto::meta::MovedChunks;
 use std::sync::Arc;
@@ -54,9 +53,7 @@ impl Reader {
 
     async fn follow_moves(&self, inode: &Inode, mut after: Option<u64>) {
         let meta = self.tables.current_session().meta.clone();
-        if meta.has(Feature::MapPages)
-            && let Ok(MovedChunks { next, chunks }) = meta.moved_chunks(inode.ino, after).await
-        {
+        if let Ok(MovedChunks { next, chunks }) = meta.moved_chunks(inode.ino, after).await {
             self.reload_chunks(inode, chunks).await;
             after = Some(next);
         }

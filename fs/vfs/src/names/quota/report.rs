@@ -1,6 +1,6 @@
 //! The quotas that apply to one user at one place, for `holdfast quota show`.
 
-use super::{or_unlimited, target_of};
+use super::target_of;
 use crate::names::Names;
 use crate::types::{Caller, NodeId, Result};
 use holdfast_meta_client::rules;
@@ -24,7 +24,7 @@ impl Names {
         let mut found = BTreeMap::new();
         for gid in BTreeSet::from_iter(groups.iter().copied().chain([caller.gid, inherited])) {
             let asked = s.meta.quota_for(self.tables.bucket.id, target_of(&inode), Owner { uid: caller.uid, gid }).await;
-            let view = or_unlimited(asked).map_err(|e| self.delegations.meta_error(&s, e))?;
+            let view = asked.map_err(|e| self.delegations.meta_error(&s, e))?;
             found.extend(view.accounts().filter(|(id, usage)| *id == own || usage.limits.is_set()));
             if view.owners.is_none() {
                 break;

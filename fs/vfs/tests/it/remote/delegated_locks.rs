@@ -9,7 +9,6 @@ use holdfast_fs_vfs::locks::LockMode::{Exclusive, Shared, Unlocked};
 use holdfast_fs_vfs::locks::LockReply::{Done, WouldBlock};
 use holdfast_fs_vfs::locks::{LockArgs, LockClass, LockMode};
 use holdfast_fs_vfs::{Error, ROOT};
-use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_rpc::sim::{Direction, Faults, Verdict};
 use std::cell::Cell;
 use std::pin::pin;
@@ -88,15 +87,6 @@ async fn a_lone_mount_sends_no_message_for_10_000_locks_after_the_first() {
     };
 
     assert_eq!(c.messages_during(locks).await, 0);
-}
-
-#[tokio::test(start_paused = true)]
-async fn no_lock_is_delegated_below_level_7() {
-    let c = Cluster::new(1).await;
-    c.net.start_at_level(FormatLevel::V6);
-    let a = c.mount("a").await;
-    lock_and_unlock(&a, a.file("f").await, Exclusive).await;
-    assert_eq!(c.grants_and_recalls(), [0, 0]);
 }
 
 #[tokio::test(start_paused = true)]

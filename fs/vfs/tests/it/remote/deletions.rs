@@ -5,7 +5,6 @@ use super::{CODE, Cluster, SECOND};
 use crate::rig::*;
 use holdfast_fs_vfs::{Error, HandleId, NodeId, ROOT, SetAttrArgs, WriteArgs};
 use holdfast_meta_client::{MetaService, NoEvents};
-use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use holdfast_objstore_client::Objects;
 use holdfast_objstore_client::fake::Point;
 use holdfast_objstore_proto::meta::QuotaOwner::{Group, User};
@@ -33,61 +32,53 @@ fn close(mount: &Mount, file: (NodeId, HandleId)) {
     mount.forget(&[(file.0, 1)]);
 }
 
-async fn clusters() -> [Cluster; 2] {
-    let older = Cluster::configured(1, |config| config.level = CurrentLevel::new(FormatLevel::V8)).await;
-    older.net.start_at_level(FormatLevel::V8);
-    [Cluster::new(1).await, older]
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_rightful_refusal_beside_a_busy_reaper_costs_no_later_save() {
-    for c in clusters().await {
-        let (m, other) = (c.mount("m").await, c.mount("other").await);
-        let directory = other.mkdir(ROOT, "other").await;
-        c.limit_owner("home", User(1), 6 * MIB, 0).await;
-        let deleting = async {
-            loop {
-                close(&other, create(&other, user(2), directory, "f").await.unwrap());
-                other.unlink(directory, name("f")).await.unwrap();
-                sleep(SECOND / 3).await;
-            }
-        };
+    let c = Cluster::new(1).await;
+    let (m, other) = (c.mount("m").await, c.mount("other").await);
+    let directory = other.mkdir(ROOT, "other").await;
+    c.limit_owner("home", User(1), 6 * MIB, 0).await;
+    let deleting = async {
+        loop {
+            close(&other, create(&other, user(2), directory, "f").await.unwrap());
+            other.unlink(directory, name("f")).await.unwrap();
+            sleep(SECOND / 3).await;
+        }
+    };
 
-        let saving = async {
-            let held = create(&m, user(1), ROOT, "held").await.unwrap();
-            for _ in 0..4 {
-                add_mib(&m, held).await.unwrap();
-            }
-            m.unlink(ROOT, name("held")).await.unwrap();
-            assert_eq!(save(&m, "checkpoint", 4).await, Err(Error::QuotaExceeded), "an open file counts");
-            close(&m, held);
+    let saving = async {
+        let held = create(&m, user(1), ROOT, "held").await.unwrap();
+        for _ in 0..4 {
+            add_mib(&m, held).await.unwrap();
+        }
+        m.unlink(ROOT, name("held")).await.unwrap();
+        assert_eq!(save(&m, "checkpoint", 4).await, Err(Error::QuotaExceeded), "an open file counts");
+        close(&m, held);
 
-            for _ in 0..3 {
-                m.unlink(ROOT, name("checkpoint")).await.unwrap();
-                assert_eq!(save(&m, "checkpoint", 4).await, Ok(()));
-            }
-        };
-        tokio::select! { biased; () = saving => {}, () = deleting => {} }
-    }
+        for _ in 0..3 {
+            m.unlink(ROOT, name("checkpoint")).await.unwrap();
+            assert_eq!(save(&m, "checkpoint", 4).await, Ok(()));
+        }
+    };
+    tokio::select! { biased; () = saving => {}, () = deleting => {} }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_command_takes_the_room_of_a_file_that_was_just_closed() {
-    for c in clusters().await {
-        let m = c.mount("m").await;
-        c.limit_owner("home", Group(1), 12 * MIB, 0).await;
-        let resize = SetAttrArgs { size: Some(10 * MIB), ..Default::default() };
-        let chgrp = SetAttrArgs { gid: Some(1), ..Default::default() };
-        let (first, second) = (create(&m, user(1), ROOT, "1").await.unwrap(), create(&m, user(2), ROOT, "2").await.unwrap());
-        m.setattr(user(1), first.0, resize.clone()).await.unwrap();
-        m.setattr(user(2), second.0, resize).await.unwrap();
+    let c = Cluster::new(1).await;
+    let m = c.mount("m").await;
+    c.limit_owner("home", Group(1), 12 * MIB, 0).await;
+    let resize = SetAttrArgs { size: Some(10 * MIB), ..Default::default() };
+    let chgrp = SetAttrArgs { gid: Some(1), ..Default::default() };
+    let (first, second) = (create(&m, user(1), ROOT, "1").await.unwrap(), create(&m, user(2), ROOT, "2").await.unwrap());
+    m.setattr(user(1), first.0, resize.clone()).await.unwrap();
+    m.setattr(user(2), second.0, resize).await.unwrap();
 
-        m.unlink(ROOT, name("1")).await.unwrap();
-        assert_eq!(m.setattr(user(2), second.0, chgrp.clone()).await.err(), Some(Error::QuotaExceeded));
-        close(&m, first);
-        m.setattr(user(2), second.0, chgrp).await.unwrap();
-        assert_eq!(c.used_by(Group(1)).bytes, 10 * MIB);
-    }
+    m.unlink(ROOT, name("1")).await.unwrap();
+    assert_eq!(m.setattr(user(2), second.0, chgrp.clone()).await.err(), Some(Error::QuotaExceeded));
+    close(&m, first);
+    m.setattr(user(2), second.0, chgrp).await.unwrap();
+    assert_eq!(c.used_by(Group(1)).bytes, 10 * MIB);
 }
 
 /// The kernel holds the directory's lock during a create, so any wait would stop the other users there.
@@ -112,19 +103,18 @@ async fn a_create_does_not_wait_for_the_reaper() {
 
 #[tokio::test(start_paused = true)]
 async fn a_deletion_makes_room_although_a_gateway_has_died_with_the_leader() {
-    for mut c in clusters().await {
-        let m = c.mount("m").await;
-        let _gateway = c.remote("gateway").connect("s3", false, Arc::new(NoEvents)).await.unwrap();
-        c.limit_owner("home", User(1), 4 * MIB, 0).await;
-        save(&m, "old", 4).await.unwrap();
-        m.syncfs().await.unwrap();
+    let mut c = Cluster::new(1).await;
+    let m = c.mount("m").await;
+    let _gateway = c.remote("gateway").connect("s3", false, Arc::new(NoEvents)).await.unwrap();
+    c.limit_owner("home", User(1), 4 * MIB, 0).await;
+    save(&m, "old", 4).await.unwrap();
+    m.syncfs().await.unwrap();
 
-        c.net.crash("gateway");
-        c.cut_power();
-        c.start().await;
-        m.unlink(ROOT, name("old")).await.unwrap();
-        assert_eq!(fill(&m, create(&m, user(1), ROOT, "new").await.unwrap()).await, 4 * MIB);
-    }
+    c.net.crash("gateway");
+    c.cut_power();
+    c.start().await;
+    m.unlink(ROOT, name("old")).await.unwrap();
+    assert_eq!(fill(&m, create(&m, user(1), ROOT, "new").await.unwrap()).await, 4 * MIB);
 }
 
 /// This cluster deletes no stripes. The action `refill-space` of the random search judges the wait for them.

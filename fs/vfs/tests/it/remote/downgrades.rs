@@ -5,7 +5,6 @@ use crate::rig::*;
 use futures::future::join;
 use holdfast_fs_vfs::{NodeId, ROOT, WriteArgs};
 use holdfast_objstore_base::failpoint;
-use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_client::fake::Point;
 use holdfast_objstore_rpc::Service;
 use holdfast_objstore_rpc::sim::{Direction, Verdict};
@@ -66,15 +65,12 @@ async fn a_dead_mount_delays_no_read_of_what_it_has_finished() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lone_mount_downgrades_files_and_directories_from_level_8_on() {
-    for (level, expected) in [(FormatLevel::V8, 3), (FormatLevel::V7, 0)] {
-        let c = Cluster::new(1).await;
-        c.net.start_at_level(level);
-        let a = c.mount("a").await;
-        save(&a, a.mkdir(ROOT, "job").await, "f", "text").await;
-        sleep(6 * SECOND).await;
-        assert_eq!(downgrades(&a), expected, "the root, the directory and the file");
-    }
+async fn a_lone_mount_downgrades_files_and_directories() {
+    let c = Cluster::new(1).await;
+    let a = c.mount("a").await;
+    save(&a, a.mkdir(ROOT, "job").await, "f", "text").await;
+    sleep(6 * SECOND).await;
+    assert_eq!(downgrades(&a), 3, "the root, the directory and the file");
 }
 
 #[tokio::test(start_paused = true)]

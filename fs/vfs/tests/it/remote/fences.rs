@@ -62,7 +62,7 @@ async fn a_heartbeat_replaces_a_lost_long_poll() {
 
     let (lost, mut losses) = tokio::sync::mpsc::unbounded_channel();
     c.net.intercept(move |e| match e.request.value() {
-        Ok(LeaseRequest::Poll { is_long, .. }) if e.service == Service::Lease && is_long.0 && lost.send(()).is_ok() => Verdict::Drop,
+        Ok(LeaseRequest::Poll { is_long, .. }) if e.service == Service::Lease && is_long && lost.send(()).is_ok() => Verdict::Drop,
         _ => Verdict::Deliver,
     });
     for _mount in 0..2 {

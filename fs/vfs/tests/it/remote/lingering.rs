@@ -11,7 +11,6 @@ use holdfast_fs_vfs::locks::LockReply::{Done, WouldBlock};
 use holdfast_fs_vfs::{Config, Error, HandleId, NodeId, ROOT, SetAttrArgs, WriteArgs};
 use holdfast_meta_client::{MetaService, NoEvents};
 use holdfast_objstore_base::failpoint::must_reach;
-use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_client::fake::Point;
 use holdfast_objstore_proto::meta::QuotaOwner::User;
 use holdfast_objstore_proto::meta::{Command, CurrentExpiry, Lifecycle, ListQuery, ProtectionChange, Rule};
@@ -251,18 +250,8 @@ async fn a_loss_report_waits_for_no_lingering_mount_which_applies_it_later() {
 async fn some_sessions_never_linger_and_none_lingers_for_ever() {
     let fenced = Config { stops_after_eviction: true, ..Config::default() };
     let day = Duration::from_secs(86_400);
-    for (linger, config, level) in [
-        (day, fenced, FormatLevel::V9),
-        (Duration::ZERO, Config::default(), FormatLevel::V9),
-        (LEASE, Config::default(), FormatLevel::V9),
-        (day, Config::default(), FormatLevel::V8),
-    ] {
-        let c = Cluster::configured(1, |config| {
-            config.linger = linger;
-            config.level = holdfast_objstore_base::level::CurrentLevel::new(level);
-        });
-        let c = c.await;
-        c.net.start_at_level(level);
+    for (linger, config) in [(day, fenced), (Duration::ZERO, Config::default()), (LEASE, Config::default())] {
+        let c = Cluster::configured(1, |config| config.linger = linger).await;
         let _mounts = with_pending_write(&c, config).await;
         c.pause("a").await;
         assert_eq!(c.leader().clients().len(), 1);

@@ -3,9 +3,8 @@
 use super::downgrades::{load, save};
 use super::{Cluster, LEASE, SECOND, open};
 use crate::rig::*;
-use holdfast_fs_vfs::{Config, Error, ROOT, WriteArgs};
+use holdfast_fs_vfs::{Config, ROOT, WriteArgs};
 use holdfast_objstore_base::failpoint;
-use holdfast_objstore_base::level::FormatLevel;
 use std::pin::pin;
 use tokio::time::{sleep, timeout};
 
@@ -37,23 +36,19 @@ async fn a_dead_reader_delays_changes_and_no_read() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dead_reader_gives_appenders_no_error_at_level_8() {
-    for (level, outcome) in [(FormatLevel::V8, Ok(())), (FormatLevel::V7, Err(Error::Io))] {
-        let mut c = Cluster::new(1).await;
-        let (a, b) = (c.mount("a").await, c.mount("b").await);
-        c.net.start_at_level(level);
-        let _reader = mount_reader(&c).await;
-        c.net.start_at_level(FormatLevel::V8);
-        let appenders = [(&a, a.file("log").await), (&b, open(&b, "log").await)];
-        for (mount, log) in appenders.iter().cycle().take(6) {
-            assert_eq!(mount.write(WriteArgs { append: true, ..mount.args(*log, 0, "x") }).await, Ok(1));
-        }
-
-        lose_reader_and_leader(&mut c).await;
-        sleep(2 * LEASE).await;
-        let synced = a.fsync(appenders[0].1.1, false).await;
-        assert_eq!(synced.and(b.fsync(appenders[1].1.1, false).await), outcome);
+async fn a_dead_reader_gives_appenders_no_error() {
+    let mut c = Cluster::new(1).await;
+    let (a, b) = (c.mount("a").await, c.mount("b").await);
+    let _reader = mount_reader(&c).await;
+    let appenders = [(&a, a.file("log").await), (&b, open(&b, "log").await)];
+    for (mount, log) in appenders.iter().cycle().take(6) {
+        assert_eq!(mount.write(WriteArgs { append: true, ..mount.args(*log, 0, "x") }).await, Ok(1));
     }
+
+    lose_reader_and_leader(&mut c).await;
+    sleep(2 * LEASE).await;
+    let synced = a.fsync(appenders[0].1.1, false).await;
+    assert_eq!(synced.and(b.fsync(appenders[1].1.1, false).await), Ok(()));
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,7 +5,6 @@ use super::{Cluster, LEASE, SECOND, open};
 use crate::rig::*;
 use holdfast_fs_vfs::{CopyArgs, Error, MknodArgs, ROOT, RenameArgs, WriteArgs};
 use holdfast_objstore_base::failpoint::must_reach;
-use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::Kind;
 use tokio::time::sleep;
 
@@ -176,45 +175,6 @@ async fn only_an_unlink_during_the_stall_passes_the_queue() {
         assert_eq!(survivors, if crashes { &["open", "source"][..] } else { &["copy"] });
         assert!(contents(&b, survivors.last().unwrap()).await == Some(noise(2, MIB)));
     }
-}
-
-/// From level 9 on, the other mount does not wait.
-#[tokio::test(start_paused = true)]
-async fn an_unlink_passes_the_queue_while_another_mount_waits_to_list_its_directory() {
-    let c = Cluster::new(1).await;
-    c.net.start_at_level(FormatLevel::V8);
-    let (a, _) = c.with_files().await;
-    let b = c.mount("b").await;
-    save(&a, "copy", noise(2, MIB)).await;
-    c.stall(&a).await;
-
-    let relief = async {
-        sleep(SECOND).await;
-        assert_eq!(sorted_names(&a).await, ["copy", "old", "open", "source"]);
-        soon(a.unlink(ROOT, name("old"))).await.unwrap();
-        c.fake.set_bytes_max(PLENTY);
-    };
-    assert_eq!(tokio::join!(sorted_names(&b), relief).0, ["copy", "open", "source"]);
-}
-
-/// From level 9 on, the other mount does not wait.
-#[tokio::test(start_paused = true)]
-async fn an_unlink_passes_the_queue_while_another_mount_waits_to_change_its_directory() {
-    let c = Cluster::new(1).await;
-    c.net.start_at_level(FormatLevel::V8);
-    let (a, _) = c.with_files().await;
-    let b = c.mount("b").await;
-    save(&a, "copy", noise(2, MIB)).await;
-    c.stall(&a).await;
-
-    let relief = async {
-        sleep(SECOND).await;
-        assert_eq!(sorted_names(&a).await, ["copy", "old", "open", "source"]);
-        soon(a.unlink(ROOT, name("old"))).await.unwrap();
-        c.fake.set_bytes_max(PLENTY);
-    };
-    tokio::join!(b.unlink(ROOT, name("source")), relief).0.unwrap();
-    assert_eq!(sorted_names(&a).await, ["copy", "open"]);
 }
 
 #[tokio::test(start_paused = true)]

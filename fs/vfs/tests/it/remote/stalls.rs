@@ -7,7 +7,6 @@ use futures::future::join;
 use holdfast_fs_vfs::{MknodArgs, NodeId, ROOT, RenameArgs};
 use holdfast_meta_client::{Meta, MetaService, NoEvents};
 use holdfast_objstore_base::failpoint::must_reach;
-use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_client::fake::Point;
 use holdfast_objstore_proto::meta::{Command, Kind, ListItem, ListQuery, Owner, Shape};
 use holdfast_objstore_proto::{BucketId, OsdId};
@@ -191,12 +190,11 @@ async fn s3_waits_only_for_keys_and_listings_that_waiting_changes_would_alter() 
     assert_eq!((object.unwrap().0.size, listed), (MIB as u64, vec!["d/new".to_string(), "d/old2".to_string()]));
 }
 
-/// A mount in the leader's process never downgrades. This needs no new message.
+/// A mount in the leader's process never downgrades.
 #[tokio::test(start_paused = true)]
 async fn a_directory_without_queued_changes_is_given_up_at_once() {
     let c = Cluster::new(1).await;
-    c.net.start_at_level(FormatLevel::V7);
-    let (a, b) = (c.mount("a").await, c.mount("b").await);
+    let (a, b) = (c.mount_on_leader().await, c.mount("b").await);
     let dir = make_directory(&a, "d", &[]).await;
     let apart = make_directory(&a, "apart", &["old"]).await;
     copy_in(&a, dir, "new").await;

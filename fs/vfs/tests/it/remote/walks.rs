@@ -5,7 +5,6 @@ use crate::rig::*;
 use futures::future::join;
 use holdfast_fs_vfs::{Config, DirItem, Error, NodeId, ROOT, ReadArgs, ReadKind, SetAttrArgs, SetTime};
 use holdfast_objstore_base::failpoint::must_reach;
-use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::rng::Rng;
 use holdfast_objstore_proto::meta::Kind;
 use tokio::time::{Instant, sleep};
@@ -522,17 +521,6 @@ async fn many_walks_stay_within_the_leaders_table() {
         mount
     };
     futures::future::join_all((0..10).map(walk)).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn below_format_level_9_a_walk_sends_no_hint_and_lists_nothing_ahead() {
-    let c = Cluster::new(1).await;
-    c.net.start_at_level(FormatLevel::V8);
-    c.deep_tree(2).await;
-    let (a, b) = (c.mount("a").await, c.mount("b").await);
-    assert!(c.calls_of(b.walk_all(ROOT, Job::Stat, 600)).await >= 44);
-    a.walk_all(ROOT, Job::Remove, 600).await;
-    assert_eq!((b.metrics().vfs_hinted.get(), b.size(ROOT).await), (0, 0));
 }
 
 #[tokio::test(start_paused = true)]
