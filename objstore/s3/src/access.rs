@@ -192,7 +192,6 @@ impl Caller {
 
     /// Adds the caller's umask to a command that creates an object.
     pub(crate) fn with_umask(&self, command: Command) -> Command {
-        // The root key has no umask, so its commands stay valid at format level 1.
         if self.sender().is_root {
             return command;
         }

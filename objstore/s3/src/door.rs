@@ -14,7 +14,7 @@ use holdfast_meta_client::ids::IdPool;
 use holdfast_meta_client::{Meta, MetaError, MetaResult, MetaService, Recall, SessionEvents};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::budget::Budget;
-use holdfast_objstore_base::level::{CurrentLevel, Feature};
+use holdfast_objstore_base::level::CurrentLevel;
 use holdfast_objstore_client::Objects;
 use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::meta::{Bucket, Command, Owner, QuotaChange, Reply};
@@ -38,7 +38,6 @@ pub struct Config {
     pub unavailable_wait: Duration,
     /// Every part of an upload but the last has at least this many bytes.
     pub part_bytes_min: u64,
-    /// ACLs, tags and CORS rules need format level 2.
     pub level: CurrentLevel,
 }
 
@@ -205,7 +204,7 @@ impl Inner {
     /// Exempts the gateway's own user from the default limit. After a failure, the next write tries again.
     pub async fn announce_user(&self, session: &Session) {
         let uid = self.config.owner.uid;
-        if uid != 0 && session.meta.has(Feature::QuotaCallers) && !session.has_announced_user.load(Ordering::Acquire) {
+        if uid != 0 && !session.has_announced_user.load(Ordering::Acquire) {
             let noted = session.meta.submit(Command::Quota(QuotaChange::NoteGatewayUser { uid })).await;
             session.has_announced_user.fetch_or(noted.is_ok(), Ordering::AcqRel);
         }

@@ -1,9 +1,6 @@
 //! Object lock in requests and responses. The metadata service enforces it.
 
-use crate::door::Inner;
-use crate::error;
-use holdfast_objstore_base::level::FormatLevel;
-use holdfast_objstore_proto::meta::{LOCK_HEADER, MetaError, ObjectLock, Retention, RetentionMode};
+use holdfast_objstore_proto::meta::{LOCK_HEADER, ObjectLock, Retention, RetentionMode};
 use hyper::HeaderMap;
 use s3s::dto::{Timestamp, TimestampFormat};
 use s3s::{S3Error, S3Result, s3_error};
@@ -60,15 +57,13 @@ pub fn parse_headers(headers: &HeaderMap) -> S3Result<ObjectLock> {
 }
 
 /// The entry of a new object's record that asks the commit for a lock.
-pub fn for_new_object(door: &Inner, headers: &HeaderMap) -> S3Result<Option<(String, String)>> {
+pub fn for_new_object(headers: &HeaderMap) -> S3Result<Option<(String, String)>> {
     let mut lock = parse_headers(headers)?;
     if is_from_mc(headers) {
         lock.retention.take_if(|retention| i128::from(retention.until_ms) * NS_PER_MS <= OffsetDateTime::now_utc().unix_timestamp_nanos());
     }
     match lock {
         lock if lock == ObjectLock::default() => Ok(None),
-        // An older leader would store the entry and enforce nothing.
-        _ if !door.config.level.allows(FormatLevel::V3) => Err(error::meta(MetaError::NeedsUpgrade)),
         lock => Ok(Some((LOCK_HEADER.into(), serde_json::to_string(&lock).map_err(S3Error::internal_error)?))),
     }
 }

@@ -105,11 +105,6 @@ impl BucketSettings {
         })
     }
 
-    /// Whether its policy needs `Feature::SignIn`.
-    pub fn names_oidc_user(&self, bucket: &str) -> bool {
-        self.policy.as_ref().is_some_and(|json| Policy::parse(&json.to_string(), bucket).is_ok_and(|policy| policy.names_oidc_user()))
-    }
-
     pub fn has_policy(&self) -> bool {
         self.policy.is_some()
     }

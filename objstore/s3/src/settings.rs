@@ -6,7 +6,6 @@ use crate::acl::Acl;
 use crate::door::Inner;
 use crate::tags::Tags;
 use crate::{error, lock, versioning};
-use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::meta::{
     ACL_HEADER, Bucket, Command, LOCK_HEADER, MetaError, ObjectInfo, SetXattr, TAGS_HEADER, VersionChange, XATTR_HIDDEN_PREFIX,
 };
@@ -54,32 +53,6 @@ impl Setting {
         Ok(attributes.get(&self.attribute()).map(|value| String::from_utf8_lossy(value).into_owned()))
     }
 
-    /// Whether the change needs a commit. At format level 1 no setting exists, so there is none to remove.
-    pub fn check_level(door: &Inner, value: Option<&str>) -> S3Result<bool> {
-        match door.config.level.allows(FormatLevel::V2) {
-            false if value.is_some() => Err(error::meta(MetaError::NeedsUpgrade)),
-            allowed => Ok(allowed),
-        }
-    }
-
-    /// A gateway of the previous release would ignore a setting of format level 3.
-    pub fn check_level_3(door: &Inner) -> S3Result<()> {
-        if door.config.level.allows(FormatLevel::V3) { Ok(()) } else { Err(error::meta(MetaError::NeedsUpgrade)) }
-    }
-
-    /// A gateway of the releases before format level 4 would ignore the setting, or fail to read it.
-    pub fn check_level_4(door: &Inner) -> S3Result<()> {
-        if door.config.level.allows(FormatLevel::V4) { Ok(()) } else { Err(error::meta(MetaError::NeedsUpgrade)) }
-    }
-
-    pub fn require_sign_in(door: &Inner) -> S3Result<()> {
-        door.config.level.require(Feature::SignIn).map_err(|refusal| error::meta(refusal.into()))
-    }
-
-    pub fn require_identities(door: &Inner) -> S3Result<()> {
-        door.config.level.require(Feature::S3Identities).map_err(|refusal| error::meta(refusal.into()))
-    }
-
     /// `None` removes the setting.
     pub async fn set_on_bucket(self, door: &Inner, name: &str, value: Option<String>) -> S3Result<()> {
         let bucket = door.bucket(&*door.session().await?, name).await?;
@@ -87,11 +60,8 @@ impl Setting {
     }
 
     pub async fn set_on_root(self, door: &Inner, bucket: &Bucket, value: Option<String>) -> S3Result<()> {
-        if Self::check_level(door, value.as_deref())? {
-            let command = Command::SetXattr(SetXattr::new(bucket.root, self.attribute(), value.map(Into::into)));
-            door.commit(&*door.session().await?, command).await.map_err(bucket_error)?;
-        }
-        Ok(())
+        let command = Command::SetXattr(SetXattr::new(bucket.root, self.attribute(), value.map(Into::into)));
+        door.commit(&*door.session().await?, command).await.map(drop).map_err(bucket_error)
     }
 
     /// `None` removes the setting. The object's data, ETag and times stay. Returns the version's id in a bucket with versioning.
@@ -105,17 +75,7 @@ impl Setting {
     ) -> S3Result<Option<String>> {
         let (session, version) = (door.session().await?, versioning::parse_id(version)?);
         let bucket = door.bucket(&session, bucket).await?;
-        if versioning::is_available(door, &bucket) {
-            return versioning::change(door, &bucket, key, version, VersionChange::Header { name: self.header().into(), value }).await;
-        }
-        versioning::check_null(version)?;
-        let (bucket, key) = (bucket.id, crate::ops::key(key));
-        let result = if Self::check_level(door, value.as_deref())? {
-            door.commit(&session, Command::SetObjectHeader { bucket, key, name: self.header().into(), value }).await.map(drop)
-        } else {
-            session.meta.resolve(bucket, key).await.map(drop)
-        };
-        result.map(|()| None).map_err(error::meta)
+        versioning::change(door, &bucket, key, version, VersionChange::Header { name: self.header().into(), value }).await
     }
 }
 
@@ -129,10 +89,9 @@ pub fn is_object_setting(header: &str) -> bool {
 }
 
 /// The entries of a new object's record for the ACL and the lock that `request` names, and for `tags`.
-pub fn for_new_object(door: &Inner, request: &HeaderMap, tags: &Tags) -> S3Result<Vec<(String, String)>> {
-    let mut entries = Vec::from_iter(lock::for_new_object(door, request)?);
+pub fn for_new_object(request: &HeaderMap, tags: &Tags) -> S3Result<Vec<(String, String)>> {
+    let mut entries = Vec::from_iter(lock::for_new_object(request)?);
     for (setting, value) in [(Setting::Acl, Acl::requested(request)?.and_then(Acl::stored)), (Setting::Tags, tags.stored())] {
-        Setting::check_level(door, value.as_deref())?;
         entries.extend(value.map(|value| (setting.header().to_string(), value)));
     }
     Ok(entries)

@@ -88,7 +88,7 @@ impl Drop for Stripes {
         let stripes = std::mem::take(self.written.get_mut());
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let unfinished = self.unfinished.get_mut();
-        // Like large stripes, this needs format level 5 and OSDs.
+        // Like large stripes, this needs OSDs.
         if unfinished.first().is_some_and(|(_, code)| self.door.objects.stripe_sizes(*code).is_some()) {
             let (door, bare) = (self.door.clone(), Vec::from_iter(unfinished.iter().map(|(id, _)| Arc::new(StripeMeta::bare(*id, 0)))));
             runtime.spawn(async move { discard(&door, &bare).await });

@@ -120,12 +120,6 @@ impl AssumeRole {
         Parameters::parse(form, &[]).map(Self)
     }
 
-    /// Whether the session policy needs `Feature::SignIn`.
-    pub fn names_oidc_user(&self, parent: &Caller) -> bool {
-        let policy = self.0.policy.as_ref().and_then(|text| Policy::parse_identity(text, parent.dialect()).ok());
-        policy.is_some_and(|policy| policy.names_oidc_user())
-    }
-
     pub async fn run(self, keys: &Keys, parent: &Caller) -> S3Result<AssumeRoleOutput> {
         let Some(parent_id) = parent.access_key().filter(|_| !parent.is_temporary()) else {
             return Err(s3_error!(AccessDenied, "A temporary key cannot issue another one."));

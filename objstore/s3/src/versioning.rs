@@ -1,12 +1,9 @@
 //! Version ids, and the calls that address one version of an object.
-//!
-//! Trees below format level 6, and all buckets below format level 3, have only null versions.
 
 use crate::door::{Inner, Session};
 use crate::info::{http_date, timestamp};
 use crate::{error, ops};
 use holdfast_meta_client::{LocatedObject, MetaResult};
-use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, Expiry, MetaError, Protection, ProtectionChange, Reply, Shape, StoredObject, VersionChange, VersionId,
     Versioning,
@@ -14,23 +11,12 @@ use holdfast_objstore_proto::meta::{
 use hyper::HeaderMap;
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 
-pub fn is_available(door: &Inner, bucket: &Bucket) -> bool {
-    match bucket.shape {
-        Shape::Flat => door.config.level.allows(FormatLevel::V3),
-        Shape::Tree => door.config.level.has(Feature::TreeHistory),
-    }
-}
-
 /// Whether the metadata lists the bucket's versions. Otherwise each object is its key's null version.
-pub async fn has_history(door: &Inner, session: &Session, bucket: &Bucket) -> S3Result<bool> {
-    if bucket.shape == Shape::Flat || !is_available(door, bucket) {
-        return Ok(is_available(door, bucket));
+pub async fn has_history(session: &Session, bucket: &Bucket) -> S3Result<bool> {
+    if bucket.shape == Shape::Flat {
+        return Ok(true);
     }
     Ok(session.meta.protection(bucket.id).await.map_err(error::meta)?.versioning != Versioning::Off)
-}
-
-pub fn takes_lifecycle(door: &Inner, bucket: &Bucket) -> bool {
-    is_available(door, bucket) || door.config.level.has(Feature::TreeObjects)
 }
 
 /// `None` stands for the current version.
@@ -43,11 +29,6 @@ pub fn parse_id(text: Option<&str>) -> S3Result<Option<VersionId>> {
             id.map(Some).ok_or_else(|| S3ErrorCode::NoSuchVersion.into())
         }
     }
-}
-
-/// Refuses every id but `null`, for a bucket that cannot have versions.
-pub fn check_null(id: Option<VersionId>) -> S3Result<()> {
-    if matches!(id, Some(VersionId::Sequence(_))) { Err(S3ErrorCode::NoSuchVersion.into()) } else { Ok(()) }
 }
 
 /// A delete marker is a missing key if it is current, and a wrong target if the request named it.
@@ -69,15 +50,9 @@ fn set_headers(error: &mut S3Error, headers: Vec<(&str, String)>) {
     error.set_headers(headers.filter_map(|(name, value)| Some((name.parse().ok()?, value.parse().ok()?))).collect::<HeaderMap>());
 }
 
-pub async fn find(door: &Inner, session: &Session, bucket: &Bucket, key: &str, version: Option<&str>) -> S3Result<StoredObject> {
+pub async fn find(session: &Session, bucket: &Bucket, key: &str, version: Option<&str>) -> S3Result<StoredObject> {
     let wanted = parse_id(version)?;
-    let mut object = if is_available(door, bucket) || wanted.is_none() && takes_lifecycle(door, bucket) {
-        session.meta.version(bucket.id, ops::key(key), wanted).await.map_err(|e| lookup_error(e, wanted))?
-    } else {
-        check_null(wanted)?;
-        let (attr, info) = session.meta.resolve(bucket.id, ops::key(key)).await.map_err(error::meta)?;
-        StoredObject { version: None, attr, info, lock: None, expiry: None }
-    };
+    let mut object = session.meta.version(bucket.id, ops::key(key), wanted).await.map_err(|e| lookup_error(e, wanted))?;
     object.version = object.version.or(wanted);
     Ok(object)
 }
@@ -108,20 +83,13 @@ pub async fn change(
 pub async fn protection(door: &Inner, name: &str) -> S3Result<Protection> {
     let session = door.session().await?;
     let bucket = door.bucket(&session, name).await?;
-    if takes_lifecycle(door, &bucket) { session.meta.protection(bucket.id).await.map_err(error::meta) } else { Ok(Protection::default()) }
+    session.meta.protection(bucket.id).await.map_err(error::meta)
 }
 
 pub async fn protect(door: &Inner, name: &str, change: ProtectionChange) -> S3Result<()> {
     let session = door.session().await?;
     let bucket = door.bucket(&session, name).await?;
-    match change {
-        ProtectionChange::Lifecycle(None) if !takes_lifecycle(door, &bucket) => Ok(()),
-        ProtectionChange::Lifecycle(_) if !takes_lifecycle(door, &bucket) => Err(error::meta(MetaError::NeedsUpgrade)),
-        _ if bucket.shape == Shape::Tree && !is_available(door, &bucket) && !matches!(change, ProtectionChange::Lifecycle(_)) => {
-            Err(s3_error!(NotImplemented, "Versioning and object lock in a tree need format level 6. Run `holdfast admin upgrade`."))
-        }
-        change => door.commit(&session, Command::Protect { bucket: bucket.id, change }).await.map(drop).map_err(error::meta),
-    }
+    door.commit(&session, Command::Protect { bucket: bucket.id, change }).await.map(drop).map_err(error::meta)
 }
 
 /// The reply to a PUT, a copy or a completed upload.

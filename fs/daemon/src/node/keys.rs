@@ -84,20 +84,11 @@ impl Keyring {
     }
 
     async fn store(&self, key: AccessKey, secret: &str, policy: Option<KeyPolicy>) -> anyhow::Result<()> {
-        self.check_level(policy.as_ref())?;
         let sealed_secret = self.sealing_keys().await?.current.seal(secret.as_bytes());
         match policy {
             Some(policy) => table::send(&self.node, table::StoreKeyWithPolicy { key, sealed_secret, policy }).await,
             None => table::send(&self.node, table::StoreKey { key, sealed_secret }).await,
         }
-    }
-
-    /// An older gateway could not read a policy with `${oidc:user}`, and would deny everything.
-    fn check_level(&self, policy: Option<&KeyPolicy>) -> anyhow::Result<()> {
-        if policy.is_some_and(holdfast_objstore_s3::identity::names_oidc_user) {
-            self.node.storage.layout.level.require(Feature::SignIn)?;
-        }
-        Ok(())
     }
 
     fn secret(&self, stored: &StoredKey) -> Option<String> {

@@ -77,9 +77,6 @@ async fn import(r: api::ImportBucketRequest, node: &LocalNode) -> Result<api::Im
     node.storage.layout.level.require(Feature::S3Identities)?;
     let entry: BucketEntry = serde_json::from_str(&r.json).map_err(api::malformed)?;
     check_name(&entry.name)?;
-    if entry.s3.names_oidc_user(&entry.name) {
-        node.storage.layout.level.require(Feature::SignIn)?;
-    }
     let code = code_for(node, entry.code.as_deref()).await;
     let imported = node.as_leader(move |service| async move {
         let (steps, notes) = plan(&service, &entry, code, if r.dry_run { &r.new_webhooks } else { &[] })?;

@@ -81,13 +81,8 @@ pub async fn authorize(door: &Inner, extensions: &Extensions, headers: &HeaderMa
     if access.rules.are_acls_off() && sets_acl(headers, &need) {
         return Err(ownership::acls_are_off());
     }
-    if let Some(acl) = facts::new_acl(headers, &need).filter(|acl| *acl != Acl::Private) {
-        if access.rules.block.block_acls {
-            return Err(s3_error!(AccessDenied, "The ACL is public, and the bucket's public access block has BlockPublicAcls."));
-        }
-        if acl == Acl::PublicReadWrite {
-            Setting::check_level_3(door)?;
-        }
+    if access.rules.block.block_acls && facts::new_acl(headers, &need).is_some_and(|acl| acl != Acl::Private) {
+        return Err(s3_error!(AccessDenied, "The ACL is public, and the bucket's public access block has BlockPublicAcls."));
     }
 
     match need.source {

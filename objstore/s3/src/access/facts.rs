@@ -122,8 +122,8 @@ pub fn of_request<'a>(
 
     let user = Caller::of(extensions).signed_in().and_then(|signed_in| signed_in.variable().ok());
     add_present(&mut facts, [(context::OIDC_USER, user.map(Into::into))]);
-    if policies.any(|policy| policy.needs_level_4) {
-        add_level_4(&mut facts, extensions, header("x-amz-content-sha256"));
+    if policies.any(|policy| policy.has_rare_keys) {
+        add_rare(&mut facts, extensions, header("x-amz-content-sha256"));
     }
 
     if let Some(CopySource::Bucket { bucket, key, .. }) = need.source {
@@ -172,8 +172,8 @@ pub fn of_request<'a>(
     facts
 }
 
-/// The values of [`context::LEVEL_4_KEYS`]. Few policies use them, so the others do not pay for them.
-fn add_level_4(facts: &mut Context, extensions: &Extensions, content_sha256: Option<String>) {
+/// The values of [`context::RARE_KEYS`].
+fn add_rare(facts: &mut Context, extensions: &Extensions, content_sha256: Option<String>) {
     let (sender, signing) = (Caller::of(extensions).sender(), extensions.get::<Signing>());
     let (kind, name) = match sender.access_key {
         None => ("Anonymous", None),

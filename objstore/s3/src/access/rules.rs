@@ -1,19 +1,15 @@
 //! A bucket's policy, ACL, public access block and ownership controls, as they are now.
 //!
 //! Every request reads them from the metadata, so a change applies at once on every gateway. The cache saves only the parsing.
-//! Below format level 6 it also saves a round trip, because it knows the bucket's root directory.
 
 use crate::acl::Acl;
-use crate::door::{Inner, Session};
+use crate::door::Inner;
 use crate::ownership::Ownership;
 use crate::policy::{Policy, Sender, Verdict};
 use crate::public_access::PublicAccessBlock;
 use crate::settings::{Setting, bucket_error};
 use bytes::Bytes;
-use futures::future::{OptionFuture, join};
 use holdfast_meta_client::{Located, LocatedObject, MetaResult, ObjectQuery};
-use holdfast_objstore_base::level::Feature;
-use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Bucket, Xattrs};
 use parking_lot::Mutex;
 use s3s::{S3ErrorCode, S3Result};
@@ -105,7 +101,7 @@ pub struct RulesCache(Mutex<Entries>);
 
 #[derive(Default)]
 struct Entries {
-    by_name: HashMap<String, (InodeId, Arc<Rules>)>,
+    by_name: HashMap<String, Arc<Rules>>,
     /// Includes entries that were replaced.
     bytes: usize,
 }
@@ -114,16 +110,6 @@ pub struct Current {
     pub bucket: Bucket,
     pub rules: Arc<Rules>,
     pub object: Option<MetaResult<LocatedObject>>,
-}
-
-async fn locate_in_steps(door: &Inner, session: &Session, name: &str, likely_root: Option<InodeId>) -> S3Result<Located> {
-    let (bucket, early) = join(door.bucket(session, name), OptionFuture::from(likely_root.map(|root| session.meta.xattrs(root)))).await;
-    let bucket = bucket?;
-    let settings = match early.filter(|_| likely_root == Some(bucket.root)) {
-        Some(settings) => settings,
-        None => session.meta.xattrs(bucket.root).await,
-    };
-    Ok(Located { bucket, settings: settings.map_err(bucket_error)?, object: None })
 }
 
 impl RulesCache {
@@ -138,16 +124,13 @@ impl RulesCache {
     async fn read(&self, door: &Inner, name: &str, object: Option<ObjectQuery>) -> S3Result<Current> {
         let session = door.session().await?;
         let known = self.0.lock().by_name.get(name).cloned();
-        let Located { bucket, settings: attributes, object } = match session.meta.has(Feature::WholeLookups) {
-            true => session.meta.locate(crate::ops::key(name), object).await.map_err(bucket_error)?,
-            false => Box::pin(locate_in_steps(door, &session, name, known.as_ref().map(|(root, _)| *root))).await?,
-        };
+        let Located { bucket, settings: attributes, object } =
+            session.meta.locate(crate::ops::key(name), object).await.map_err(bucket_error)?;
         crate::deleted_volume::refuse(&session, &bucket).await?;
 
-        let known = known.filter(|(root, _)| *root == bucket.root);
         let stored =
             if attributes.0.is_empty() { Default::default() } else { ATTRIBUTES.each_ref().map(|name| attributes.get(name).cloned()) };
-        if let Some((_, rules)) = known.filter(|(_, rules)| rules.stored == stored) {
+        if let Some(rules) = known.filter(|rules| rules.stored == stored) {
             return Ok(Current { bucket, rules, object });
         }
 
@@ -160,7 +143,7 @@ impl RulesCache {
             *entries = Entries::default();
         }
         entries.bytes += bytes;
-        entries.by_name.insert(name.into(), (bucket.root, rules.clone()));
+        entries.by_name.insert(name.into(), rules.clone());
         Ok(Current { bucket, rules, object })
     }
 }

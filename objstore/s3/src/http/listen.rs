@@ -9,7 +9,7 @@ use crate::access::{self, Access, Caller};
 use crate::auth::Keys;
 use crate::door::Inner;
 use crate::events::readers::{self, Subscription, Update};
-use crate::events::{self, names, record};
+use crate::events::{names, record};
 use crate::policy::Action;
 use crate::service::Timed;
 use bytes::Bytes;
@@ -86,7 +86,6 @@ pub fn parse_options(query: &Query<'_>) -> S3Result<Options> {
 impl Listener {
     async fn start(frontend: &Frontend, head: Parts, query: &Query<'_>, bucket: String) -> S3Result<Self> {
         let door = frontend.door.0.clone();
-        events::require_level(&door)?;
         // Version 2 does not sign the parameters, so a link to a listing would become a listener.
         if Caller::of(&head.extensions).is_anonymous() || authenticate::signing(&head.headers, query).is_version_2 {
             return Err(s3_error!(AccessDenied, "Listening needs a request with Signature Version 4."));

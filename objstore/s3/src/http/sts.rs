@@ -7,7 +7,6 @@ use super::authenticate::authorization_field;
 use super::query::Query;
 use super::{Frontend, address, response};
 use crate::service::Timed;
-use crate::settings::Setting;
 use crate::sts::caller_identity;
 use crate::sts::web_identity::AssumeRoleWithWebIdentity;
 use crate::{access_log, messages, sts};
@@ -60,7 +59,6 @@ async fn call(frontend: &Frontend, mut head: Parts, query: &Query<'_>, body: Inc
     let form = [head.uri.query().unwrap_or("").as_bytes(), b"&", &body].concat();
     if AssumeRoleWithWebIdentity::is_asked(&form) {
         access_log::note(&head.extensions, Some("assume_role_with_web_identity"));
-        Setting::require_sign_in(&frontend.door.0)?;
         let (caller, xml) = AssumeRoleWithWebIdentity::parse(&form)?.run(&frontend.authenticator.keys).await?;
         head.extensions.insert(caller);
         access_log::note(&head.extensions, None);
@@ -86,12 +84,7 @@ async fn call(frontend: &Frontend, mut head: Parts, query: &Query<'_>, body: Inc
     }
 
     access_log::note(&head.extensions, Some("assume_role"));
-    // A gateway of an earlier release would not accept the key.
-    Setting::require_identities(&frontend.door.0)?;
     let request = sts::AssumeRole::parse(&form)?;
-    if request.names_oidc_user(&caller) {
-        Setting::require_sign_in(&frontend.door.0)?;
-    }
     let output = request.run(&frontend.authenticator.keys, &caller).await?;
     let mut xml = Vec::new();
     output.serialize(&mut Serializer::new(&mut xml)).map_err(S3Error::internal_error)?;

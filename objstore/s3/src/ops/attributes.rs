@@ -15,7 +15,7 @@ pub async fn get(door: &Arc<Inner>, r: S3Request<GetObjectAttributesInput>) -> S
     let input = r.input;
     let session = door.session().await?;
     let bucket = door.bucket(&session, &input.bucket).await?;
-    let StoredObject { attr, info, version, .. } = super::resolve(door, &session, &bucket, &input.key, input.version_id.as_deref()).await?;
+    let StoredObject { attr, info, version, .. } = super::resolve(&session, &bucket, &input.key, input.version_id.as_deref()).await?;
     Access::of(&r.extensions)?.check_object(&input.key, &info)?;
     let version_id = version.map(|id| id.to_string());
     let mut output = GetObjectAttributesOutput { last_modified: Some(timestamp(attr.mtime)), version_id, ..Default::default() };

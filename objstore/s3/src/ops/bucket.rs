@@ -9,9 +9,8 @@ use crate::ownership::{self, Ownership};
 use crate::settings::Setting;
 use crate::tags::{BUCKET_TAGS_MAX, Tags};
 use crate::{error, operator, versioning};
-use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_base::text::shell_word;
-use holdfast_objstore_proto::meta::{Command, MetaError, ProtectionChange, Reply, Shape, SnapshotTag, VersionQuery};
+use holdfast_objstore_proto::meta::{Command, MetaError, ProtectionChange, Reply, SnapshotTag, VersionQuery};
 use holdfast_objstore_proto::{Code, InodeId};
 use hyper::HeaderMap;
 use hyper::header::HeaderValue;
@@ -32,10 +31,10 @@ fn asked_code(door: &Inner, headers: &HeaderMap) -> S3Result<Option<Code>> {
     Ok(Some(code))
 }
 
-/// The ownership controls that a request for a new bucket asks for. Below format level 4 the header is ignored, as it always was.
-fn asked_ownership(door: &Inner, asked: Option<&ObjectOwnership>) -> S3Result<Option<Ownership>> {
+/// The ownership controls that a request for a new bucket asks for.
+fn asked_ownership(asked: Option<&ObjectOwnership>) -> S3Result<Option<Ownership>> {
     let invalid = || s3_error!(InvalidArgument, "x-amz-object-ownership is {}.", ownership::NAMES);
-    asked.filter(|_| door.config.level.allows(FormatLevel::V4)).map(|name| Ownership::parse(name.as_str()).ok_or_else(invalid)).transpose()
+    asked.map(|name| Ownership::parse(name.as_str()).ok_or_else(invalid)).transpose()
 }
 
 fn with_code<T>(output: T, code: Code) -> S3Response<T> {
@@ -52,8 +51,7 @@ pub async fn create(door: &Arc<Inner>, r: S3Request<CreateBucketInput>) -> S3Res
     let acl = Acl::requested(&r.headers)?.and_then(Acl::stored);
     let tags = r.input.create_bucket_configuration.and_then(|configuration| configuration.tags).unwrap_or_default();
     let tags = Tags::from_set(tags, BUCKET_TAGS_MAX)?.stored();
-    Setting::check_level(door, acl.as_deref().or(tags.as_deref()))?;
-    let ownership = asked_ownership(door, r.input.object_ownership.as_ref())?;
+    let ownership = asked_ownership(r.input.object_ownership.as_ref())?;
     if ownership == Some(Ownership::Enforced) && acl.is_some() {
         return Err(ownership::bucket_acl_conflicts());
     }
@@ -61,13 +59,9 @@ pub async fn create(door: &Arc<Inner>, r: S3Request<CreateBucketInput>) -> S3Res
         return Err(S3Error::with_message(S3ErrorCode::NotImplemented, "The only bucket namespace is global."));
     }
     let has_lock = r.input.object_lock_enabled_for_bucket == Some(true);
-    if has_lock && !door.config.level.allows(FormatLevel::V3) {
-        return Err(error::meta(MetaError::NeedsUpgrade));
-    }
     let session = door.session().await?;
     let name = super::key(&r.input.bucket);
-    let shape =
-        if has_lock && !door.config.level.has(Feature::TreeHistory) { Shape::Flat } else { operator::new_bucket_shape(door).await? };
+    let shape = operator::new_bucket_shape(door).await?;
     let command = Command::CreateBucket { name, shape, code, owner: Caller::of(&r.extensions).owner(door), mode: 0o755 };
     let created = door.commit(&session, command).await;
     // Clients take "already owned" for success. An earlier attempt may have ended before it enabled the lock.
@@ -120,7 +114,7 @@ async fn abort_uploads(door: &Inner, session: &Session, name: &str) -> S3Result<
         return Ok(false);
     }
     let first_version = VersionQuery { items_max: 1, ..Default::default() };
-    if versioning::has_history(door, session, &bucket).await?
+    if versioning::has_history(session, &bucket).await?
         && !session.meta.list_versions(bucket.id, first_version).await.map_err(error::meta)?.items.is_empty()
     {
         return Ok(false);

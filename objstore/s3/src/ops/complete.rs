@@ -12,7 +12,6 @@ use crate::ingest::hex;
 use crate::settings::is_object_setting;
 use crate::sums::{self, of_parts, set_checksums};
 use crate::versioning::Written;
-use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{Command, ObjectInfo, Upload, UploadPart};
 use holdfast_objstore_proto::{BucketId, UploadId};
 use s3s::crypto::{Checksum, Md5};
@@ -88,9 +87,7 @@ pub async fn complete(
             check_whole(&upload, &found, sums::said(&r.headers)?.pop(), i.checksum_type.as_ref(), i.mpu_object_size)?;
             condition = conditions.for_commit(&session, bucket.id, &i.key).await?;
             let mut info = object_info(&upload, &found, etag);
-            if door.config.level.allows(FormatLevel::V2) {
-                crate::part_sums::keep(&mut info, &found);
-            }
+            crate::part_sums::keep(&mut info, &found);
             info
         }
         Err(e) if *e.code() == S3ErrorCode::NoSuchUpload => match session.meta.resolve(bucket.id, super::key(&i.key)).await {
@@ -100,7 +97,7 @@ pub async fn complete(
         Err(e) => return Err(e),
     };
     let (checksums, expected_etag) = (info.checksums.clone(), info.etag.clone());
-    crate::events::mark_agent(door, &mut info, &r.extensions, &r.headers);
+    crate::events::mark_agent(&mut info, &r.extensions, &r.headers);
     let ino = session.ids.inode().await.map_err(error::meta)?;
     let caller = Caller::of(&r.extensions);
     let command = Command::CompleteUpload {

@@ -16,7 +16,6 @@ use crate::version::was_overwritten;
 use crate::versioning::Written;
 use crate::{directories, error};
 use holdfast_meta_client::MetaError;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::events::COPY_HEADER;
 use holdfast_objstore_proto::meta::{Attr, Bucket, Command, PutObject, RESTORE_HEADER, Shape, StoredObject, VersionId};
@@ -30,7 +29,6 @@ use std::sync::Arc;
 const TRIES: usize = 3;
 
 async fn source(
-    door: &Inner,
     access: &Access,
     session: &Session,
     source: &CopySource,
@@ -41,7 +39,7 @@ async fn source(
     };
     let access = access.source()?;
     let from = access.bucket()?;
-    let object = super::resolve(door, session, &from, key, version_id.as_deref()).await.map_err(|e| match e.code() {
+    let object = super::resolve(session, &from, key, version_id.as_deref()).await.map_err(|e| match e.code() {
         S3ErrorCode::MethodNotAllowed => {
             S3Error::with_message(S3ErrorCode::InvalidRequest, "the source of a copy cannot be a delete marker")
         }
@@ -85,7 +83,7 @@ pub async fn object(door: &Arc<Inner>, r: S3Request<CopyObjectInput>) -> S3Resul
             if_modified_since: i.copy_source_if_modified_since.as_ref(),
             if_unmodified_since: i.copy_source_if_unmodified_since.as_ref(),
         };
-        let (from, StoredObject { attr, mut info, version, .. }) = source(door, access, &session, &i.copy_source, conditions).await?;
+        let (from, StoredObject { attr, mut info, version, .. }) = source(access, &session, &i.copy_source, conditions).await?;
         let onto_itself = from.id == bucket.id && matches!(&i.copy_source, CopySource::Bucket { key, .. } if **key == *i.key);
         // Copying a version over its own key restores it.
         let restores = matches!(&i.copy_source, CopySource::Bucket { version_id: Some(_), .. });
@@ -103,7 +101,7 @@ pub async fn object(door: &Arc<Inner>, r: S3Request<CopyObjectInput>) -> S3Resul
         }
         // A copy never takes the ACL of its source.
         info.headers.retain(|(name, _)| !settings::is_object_setting(name));
-        info.headers.extend(settings::for_new_object(door, &r.headers, new_tags.as_ref().unwrap_or(&source_tags))?);
+        info.headers.extend(settings::for_new_object(&r.headers, new_tags.as_ref().unwrap_or(&source_tags))?);
         let ino = session.ids.inode().await.map_err(error::meta)?;
         let has = |name| info.checksums.iter().any(|(n, value)| n == name && !value.contains('-'));
         // Of nothing there is nothing to refer to; a directory may be copied so, too. Stripes are kept in the code of the bucket that they were written
@@ -121,9 +119,9 @@ pub async fn object(door: &Arc<Inner>, r: S3Request<CopyObjectInput>) -> S3Resul
             info.checksums = body.checksums.clone();
         }
         let checksums = info.checksums.clone();
-        crate::events::mark(door, &mut info, COPY_HEADER);
-        crate::events::mark_agent(door, &mut info, &r.extensions, &r.headers);
-        info.headers.extend(restore_mark(door, &from, &bucket, &i.copy_source, &i.key, version));
+        crate::events::mark(&mut info, COPY_HEADER);
+        crate::events::mark_agent(&mut info, &r.extensions, &r.headers);
+        info.headers.extend(restore_mark(&from, &bucket, &i.copy_source, &i.key, version));
         let caller = Caller::of(&r.extensions);
         let put = PutObject {
             bucket: bucket.id,
@@ -180,17 +178,10 @@ fn keeps_changing() -> S3Error {
 }
 
 /// Tells the commit that the copy restores a version of a file, so that the version's rights return with it.
-fn restore_mark(
-    door: &Inner,
-    from: &Bucket,
-    to: &Bucket,
-    source: &CopySource,
-    key: &str,
-    version: Option<VersionId>,
-) -> Option<(String, String)> {
+fn restore_mark(from: &Bucket, to: &Bucket, source: &CopySource, key: &str, version: Option<VersionId>) -> Option<(String, String)> {
     let names_own_version =
         from.id == to.id && matches!(source, CopySource::Bucket { key: copied, version_id: Some(_), .. } if **copied == *key);
-    let restores_file = names_own_version && to.shape == Shape::Tree && !key.ends_with('/') && door.config.level.has(Feature::Undelete);
+    let restores_file = names_own_version && to.shape == Shape::Tree && !key.ends_with('/');
     version.filter(|_| restores_file).map(|version| (RESTORE_HEADER.into(), version.to_string()))
 }
 
@@ -209,7 +200,7 @@ pub async fn part(door: &Arc<Inner>, r: S3Request<UploadPartCopyInput>) -> S3Res
     let algorithm = upload_note(&upload.info, UPLOAD_ALGORITHM);
     let mut whole = None;
     for _ in 0..TRIES {
-        let (from, StoredObject { attr, version, .. }) = source(door, access, &session, &i.copy_source, conditions).await?;
+        let (from, StoredObject { attr, version, .. }) = source(access, &session, &i.copy_source, conditions).await?;
         let range = match &i.copy_source_range {
             None => 0..attr.size,
             Some(text) => exact_range(text, attr.size)?,
@@ -218,7 +209,7 @@ pub async fn part(door: &Arc<Inner>, r: S3Request<UploadPartCopyInput>) -> S3Res
             Err(e) if was_overwritten(&e) => continue,
             body => {
                 let mut body = body?;
-                body.checksums.extend(restore_mark(door, &from, &bucket, &i.copy_source, &i.key, version));
+                body.checksums.extend(restore_mark(&from, &bucket, &i.copy_source, &i.key, version));
                 whole = Some((body, version.map(|id| id.to_string())));
             }
         }

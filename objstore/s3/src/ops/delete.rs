@@ -23,7 +23,7 @@ pub async fn one(door: &Arc<Inner>, r: S3Request<DeleteObjectInput>) -> S3Result
     let governance = access.governance(&i.key, i.version_id.as_deref(), None, i.bypass_governance_retention);
     let session = door.session().await?;
     let bucket = access.bucket()?;
-    let user_agent = events::user_agent(door, &r.extensions, &r.headers);
+    let user_agent = events::user_agent(&r.extensions, &r.headers);
     let marker = remove(door, &session, &bucket, (&i.key, i.version_id.as_deref()), condition, governance, user_agent).await?;
     let (delete_marker, version_id) = (marker.map(|_| true), marker.map(|id| id.to_string()).or(i.version_id));
     Ok(S3Response::new(DeleteObjectOutput { delete_marker, version_id, request_charged: None }))
@@ -40,10 +40,9 @@ async fn remove(
     user_agent: Option<String>,
 ) -> S3Result<Option<VersionId>> {
     let version = versioning::parse_id(version)?;
-    let command = if version.is_some() && versioning::is_available(door, bucket) {
+    let command = if version.is_some() {
         Command::ChangeVersion { bucket: bucket.id, key: super::key(key), version, change: VersionChange::Delete { condition, governance } }
     } else {
-        versioning::check_null(version)?;
         match user_agent {
             Some(user_agent) => Command::DeleteObjectWithAgent { bucket: bucket.id, key: super::key(key), condition, user_agent },
             None => Command::DeleteObject { bucket: bucket.id, key: super::key(key), condition },
@@ -81,7 +80,7 @@ pub async fn many(door: &Arc<Inner>, r: S3Request<DeleteObjectsInput>) -> S3Resu
     let bucket = access.bucket()?;
     let quiet = delete.quiet.unwrap_or(false);
     let bypass = r.input.bypass_governance_retention;
-    let user_agent = events::user_agent(door, &r.extensions, &r.headers);
+    let user_agent = events::user_agent(&r.extensions, &r.headers);
     let done: Vec<(ObjectIdentifier, S3Result<Option<VersionId>>)> = stream::iter(delete.objects)
         .map(|o| {
             let (door, session, bucket) = (door.clone(), session.clone(), &bucket);

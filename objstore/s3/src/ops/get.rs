@@ -125,15 +125,9 @@ macro_rules! described {
 }
 
 /// The object, and its whole map if that came with it. Only the first call can do without a request.
-async fn find(
-    door: &Inner,
-    session: &Session,
-    access: &Access,
-    key: &str,
-    version: Option<&str>,
-) -> S3Result<(StoredObject, Option<Vec<MappedExtent>>)> {
+async fn find(session: &Session, access: &Access, key: &str, version: Option<&str>) -> S3Result<(StoredObject, Option<Vec<MappedExtent>>)> {
     let Some(located) = access.take_object() else {
-        return Ok((super::resolve(door, session, &access.bucket()?, key, version).await?, None));
+        return Ok((super::resolve(session, &access.bucket()?, key, version).await?, None));
     };
     let located = crate::versioning::accept(located, version)?;
     Ok((super::with_content_type(located.record, key), located.map.and_then(|page| page.decode().ok())))
@@ -150,7 +144,7 @@ pub async fn get(door: &Arc<Inner>, r: S3Request<GetObjectInput>) -> S3Result<S3
     };
     let mut tries = 0;
     let (object, selected, body, reader) = loop {
-        let (object, map) = find(door, &session, access, &i.key, i.version_id.as_deref()).await?;
+        let (object, map) = find(&session, access, &i.key, i.version_id.as_deref()).await?;
         let (attr, info) = (&object.attr, &object.info);
         let reader = access.check_object(&i.key, info)?;
         let etag = etag_text(attr, info);
@@ -198,7 +192,7 @@ fn override_headers(has_key: bool, wanted: [(&'static str, Option<String>); 6], 
 pub async fn head(door: &Arc<Inner>, r: S3Request<HeadObjectInput>) -> S3Result<S3Response<HeadObjectOutput>> {
     let (i, access) = (&r.input, Access::of(&r.extensions)?);
     let session = door.session().await?;
-    let (object, _) = find(door, &session, access, &i.key, i.version_id.as_deref()).await?;
+    let (object, _) = find(&session, access, &i.key, i.version_id.as_deref()).await?;
     let (attr, info) = (&object.attr, &object.info);
     let reader = access.check_object(&i.key, info)?;
     ReadConditions {

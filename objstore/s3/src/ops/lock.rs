@@ -71,9 +71,6 @@ fn not_set(what: &str) -> S3Error {
 
 async fn change(door: &Inner, bucket: &str, key: &str, version: Option<&str>, change: VersionChange) -> S3Result<()> {
     let bucket = door.bucket(&*door.session().await?, bucket).await?;
-    if !versioning::is_available(door, &bucket) {
-        return Err(error::meta(MetaError::NoObjectLock));
-    }
     versioning::change(door, &bucket, key, versioning::parse_id(version)?, change).await.map(drop)
 }
 

@@ -34,8 +34,8 @@ pub fn key(text: &str) -> Bytes {
 }
 
 /// The object under `name`. A file that a mount wrote gets the content type of its extension, unless one is stored.
-pub async fn resolve(door: &Inner, session: &Session, bucket: &Bucket, name: &str, version: Option<&str>) -> S3Result<StoredObject> {
-    Ok(with_content_type(crate::versioning::find(door, session, bucket, name, version).await?, name))
+pub async fn resolve(session: &Session, bucket: &Bucket, name: &str, version: Option<&str>) -> S3Result<StoredObject> {
+    Ok(with_content_type(crate::versioning::find(session, bucket, name, version).await?, name))
 }
 
 fn with_content_type(mut object: StoredObject, name: &str) -> StoredObject {
@@ -52,7 +52,7 @@ fn with_content_type(mut object: StoredObject, name: &str) -> StoredObject {
 pub async fn record(door: &Inner, bucket: &str, name: &str, version: Option<&str>) -> S3Result<StoredObject> {
     let session = door.session().await?;
     let bucket = door.bucket(&session, bucket).await?;
-    crate::versioning::find(door, &session, &bucket, name, version).await
+    crate::versioning::find(&session, &bucket, name, version).await
 }
 
 /// Upload ids go out as 16 hex digits.

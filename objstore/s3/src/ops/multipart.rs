@@ -9,7 +9,7 @@ use crate::ingest::{Declared, Ingested, ingest};
 use crate::lifecycle::AbortRule;
 use crate::sums::{Sums, set_checksums};
 use crate::tags::Tags;
-use crate::{directories, error, settings, versioning};
+use crate::{directories, error, settings};
 use holdfast_objstore_proto::meta::{Bucket, Command, Name, ObjectInfo, Reply, TimeNs, Upload};
 use holdfast_objstore_proto::{BucketId, InodeId, UploadId};
 use s3s::dto::*;
@@ -21,7 +21,7 @@ const PAGE_MAX: i32 = 1000;
 pub async fn create(door: &Arc<Inner>, r: S3Request<CreateMultipartUploadInput>) -> S3Result<S3Response<CreateMultipartUploadOutput>> {
     let i = r.input;
     let mut headers = kept_headers(&r.headers)?;
-    headers.extend(settings::for_new_object(door, &r.headers, &Tags::requested(&r.headers)?)?);
+    headers.extend(settings::for_new_object(&r.headers, &Tags::requested(&r.headers)?)?);
     headers.extend(facts::upload_notes(&r.headers));
     headers.extend(Caller::of(&r.extensions).initiator().map(|caller| (UPLOAD_INITIATOR.into(), caller)));
     if let Some(asked) = &i.checksum_algorithm {
@@ -42,7 +42,7 @@ pub async fn create(door: &Arc<Inner>, r: S3Request<CreateMultipartUploadInput>)
     }
     let session = door.session().await?;
     let bucket = door.bucket(&session, &i.bucket).await?;
-    let abort_rule = abort_rule(door, &session, &bucket, &i.key).await?;
+    let abort_rule = abort_rule(&session, &bucket, &i.key).await?;
     let info = ObjectInfo { headers, ..Default::default() };
     let shown_algorithm = upload_note(&info, UPLOAD_ALGORITHM).map(|a| ChecksumAlgorithm::from(a.to_string()));
     let shown_type = upload_note(&info, UPLOAD_TYPE).map(|t| ChecksumType::from(t.to_string()));
@@ -68,10 +68,7 @@ pub async fn create(door: &Arc<Inner>, r: S3Request<CreateMultipartUploadInput>)
     }))
 }
 
-async fn abort_rule(door: &Inner, session: &Session, bucket: &Bucket, key: &str) -> S3Result<Option<AbortRule>> {
-    if !versioning::takes_lifecycle(door, bucket) {
-        return Ok(None);
-    }
+async fn abort_rule(session: &Session, bucket: &Bucket, key: &str) -> S3Result<Option<AbortRule>> {
     let lifecycle = session.meta.protection(bucket.id).await.map_err(error::meta)?.lifecycle;
     lifecycle.map_or(Ok(None), |document| AbortRule::find(&document, key))
 }
@@ -168,7 +165,7 @@ pub async fn parts(door: &Arc<Inner>, r: S3Request<ListPartsInput>) -> S3Result<
             part
         })
         .collect();
-    let (abort_date, abort_rule_id) = abort_rule(door, &session, &bucket, &i.key).await?.map(|rule| rule.headers(upload.created)).unzip();
+    let (abort_date, abort_rule_id) = abort_rule(&session, &bucket, &i.key).await?.map(|rule| rule.headers(upload.created)).unzip();
     Ok(S3Response::new(ListPartsOutput {
         abort_date,
         abort_rule_id,

@@ -4,8 +4,7 @@ use crate::access::{Access, Caller};
 use crate::characters::legible;
 use crate::door::Inner;
 use crate::error;
-use crate::events::{self, rules};
-use holdfast_objstore_base::level::Feature;
+use crate::events::rules;
 use holdfast_objstore_proto::events::{EventChange, Rule};
 use holdfast_objstore_proto::meta::Command;
 use s3s::dto::{
@@ -15,13 +14,10 @@ use s3s::dto::{
 use s3s::{S3Request, S3Response, S3Result};
 
 pub async fn get(door: &Inner, r: S3Request<GetInput>) -> S3Result<S3Response<GetOutput>> {
-    let mut output = GetOutput::default();
-    if events::require_level(door).is_ok() {
-        let bucket = Access::of(&r.extensions)?.bucket()?.id;
-        let stored = door.session().await?.meta.notification_rules(bucket).await.map_err(error::meta)?;
-        output.queue_configurations = Some(stored.into_iter().map(legible_rule).map(rules::describe).collect());
-    }
-    Ok(S3Response::new(output))
+    let bucket = Access::of(&r.extensions)?.bucket()?.id;
+    let stored = door.session().await?.meta.notification_rules(bucket).await.map_err(error::meta)?;
+    let queue_configurations = Some(stored.into_iter().map(legible_rule).map(rules::describe).collect());
+    Ok(S3Response::new(GetOutput { queue_configurations, ..Default::default() }))
 }
 
 fn legible_rule(mut rule: Rule) -> Rule {
@@ -32,12 +28,10 @@ fn legible_rule(mut rule: Rule) -> Rule {
 }
 
 pub async fn put(door: &Inner, r: S3Request<PutInput>) -> S3Result<S3Response<PutOutput>> {
-    events::require_level(door)?;
     let access = Access::of(&r.extensions)?;
     let mut rules = rules::compile(r.input.notification_configuration)?;
     for rule in &mut rules {
         access.limit_rule(&r.extensions, &r.headers, rule)?;
-        rule.filter.shows.metadata &= door.config.level.has(Feature::EventDetails);
         rule.author = Caller::of(&r.extensions).access_key().unwrap_or("anonymous").into();
     }
     let change = EventChange::SetRules { bucket: access.bucket()?.id, rules };

@@ -21,7 +21,6 @@ pub async fn get(_: &Inner, r: S3Request<GetBucketOwnershipControlsInput>) -> S3
 }
 
 pub async fn put(door: &Inner, r: S3Request<PutBucketOwnershipControlsInput>) -> S3Result<S3Response<PutBucketOwnershipControlsOutput>> {
-    Setting::check_level_4(door)?;
     let access = Access::of(&r.extensions)?;
     let ownership = match &r.input.ownership_controls.rules[..] {
         [rule] => Ownership::parse(rule.object_ownership.as_str()),

@@ -21,22 +21,8 @@ pub async fn get(door: &Inner, r: S3Request<GetBucketPolicyInput>) -> S3Result<S
 }
 
 pub async fn put(door: &Inner, r: S3Request<PutBucketPolicyInput>) -> S3Result<S3Response<PutBucketPolicyOutput>> {
-    Setting::check_level_3(door)?;
     let access = Access::of(&r.extensions)?;
     let policy = Policy::parse(&r.input.policy, &r.input.bucket).map_err(malformed)?;
-
-    if policy.names_listening {
-        crate::events::require_level(door)?;
-    }
-    if policy.names_oidc_user() {
-        Setting::require_sign_in(door)?;
-    }
-    if policy.needs_level_4 {
-        Setting::check_level_4(door)?;
-    }
-    if policy.has_condition(|key| policy::context::LEVEL_5_KEYS.contains(&key)) {
-        Setting::require_identities(door)?;
-    }
 
     if access.rules().block.block_policy && policy.is_public() {
         return Err(s3_error!(AccessDenied, "The policy is public, and the bucket's public access block has BlockPublicPolicy."));
@@ -75,7 +61,6 @@ pub async fn get_block(door: &Inner, r: S3Request<GetPublicAccessBlockInput>) ->
 }
 
 pub async fn put_block(door: &Inner, r: S3Request<PutPublicAccessBlockInput>) -> S3Result<S3Response<PutPublicAccessBlockOutput>> {
-    Setting::check_level_3(door)?;
     // An empty document would turn the block off.
     if r.input.public_access_block_configuration == PublicAccessBlockConfiguration::default() {
         return Err(s3_error!(MalformedXML, "A public access block names at least one of its four flags."));

@@ -37,7 +37,7 @@ async fn check_quota(door: &Inner, session: &Session, bucket: BucketId, key: &st
 pub async fn put(door: &Arc<Inner>, r: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
     let conditions = WriteConditions::new(r.input.if_match.as_ref(), r.input.if_none_match.as_ref());
     let mut headers = kept_headers(&r.headers)?;
-    headers.extend(settings::for_new_object(door, &r.headers, &Tags::requested(&r.headers)?)?);
+    headers.extend(settings::for_new_object(&r.headers, &Tags::requested(&r.headers)?)?);
     let sums = Sums::from_headers(&r.headers, None)?;
     let session = door.session().await?;
     let bucket = Access::of(&r.extensions)?.bucket()?;
@@ -48,9 +48,9 @@ pub async fn put(door: &Arc<Inner>, r: S3Request<PutObjectInput>) -> S3Result<S3
     let body = ingest(door, &session, &bucket, ino, r.input.body, declared, sums).await?;
     let mut info = ObjectInfo { etag: Some(body.etag()), headers, checksums: body.checksums.clone(), parts: Vec::new() };
     if r.extensions.get::<events::FromForm>().is_some() {
-        events::mark(door, &mut info, FORM_HEADER);
+        events::mark(&mut info, FORM_HEADER);
     }
-    events::mark_agent(door, &mut info, &r.extensions, &r.headers);
+    events::mark_agent(&mut info, &r.extensions, &r.headers);
     let caller = Caller::of(&r.extensions);
     let condition = conditions.for_commit(&session, bucket.id, &r.input.key).await?;
     let command = |stripes| {

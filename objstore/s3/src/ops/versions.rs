@@ -76,7 +76,7 @@ pub async fn list(door: &Inner, r: S3Request<ListObjectVersionsInput>) -> S3Resu
 
     let session = door.session().await?;
     let bucket = door.bucket(&session, &i.bucket).await?;
-    let page = if versioning::has_history(door, &session, &bucket).await? {
+    let page = if versioning::has_history(&session, &bucket).await? {
         session.meta.list_versions(bucket.id, query).await.map_err(error::meta)?
     } else {
         null_versions(door, &session, &bucket, query).await?

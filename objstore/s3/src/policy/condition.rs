@@ -23,7 +23,6 @@ pub struct Condition {
     if_absent: bool,
     /// As in MinIO, `?` matches one byte.
     counts_bytes: bool,
-    pub needs_level_4: bool,
 }
 
 #[derive(Debug)]
@@ -79,9 +78,7 @@ impl Condition {
             Some("ForAnyValue") => false,
             Some(_) => return Err(unknown()),
         };
-        let needs_level_4 = context::LEVEL_4_KEYS.contains(&key.as_str())
-            || base.starts_with("Date") && values.iter().any(|value| rfc_3339_seconds(value.trim()).is_none());
-        Ok(Condition { key, test, negated, for_all, if_absent: if_exists || for_all, counts_bytes: false, needs_level_4 })
+        Ok(Condition { key, test, negated, for_all, if_absent: if_exists || for_all, counts_bytes: false })
     }
 
     /// The same condition as MinIO evaluates it, on MinIO's values of the request.
@@ -194,7 +191,6 @@ pub fn seconds(text: &str) -> Option<f64> {
     rfc_3339_seconds(text).or_else(|| with_offset(text).or_else(mixed).or_else(local).map(|time| time.unix_timestamp() as f64))
 }
 
-/// The forms that gateways read below format level 4.
 fn rfc_3339_seconds(text: &str) -> Option<f64> {
     let time = |text: &str| OffsetDateTime::parse(text, &Rfc3339).ok().map(|time| time.unix_timestamp() as f64);
     number(text).or_else(|| time(text)).or_else(|| time(&format!("{text}T00:00:00Z")))

@@ -47,11 +47,9 @@ pub const REQUEST_TAG_KEYS: &str = "s3:requestobjecttagkeys";
 pub const REQUEST_TAG: &str = "s3:requestobjecttag/";
 pub const EXISTING_TAG: &str = "s3:existingobjecttag/";
 
-/// The keys that gateways know from format level 4 on.
-pub const LEVEL_4_KEYS: [&str; 7] =
+/// Few policies use these keys, so only their requests compute the values.
+pub const RARE_KEYS: [&str; 7] =
     [SIGNATURE_AGE, CONTENT_SHA256, TLS_VERSION, PRINCIPAL_ARN, PRINCIPAL_TYPE, PRINCIPAL_IS_SERVICE, VIA_SERVICE];
-
-pub const LEVEL_5_KEYS: [&str; 3] = [ENCRYPTION, KMS_KEY, CUSTOMER_ALGORITHM];
 
 /// A value of [`PRINCIPAL_ARN`] begins like this. All keys belong to one account, which has no number.
 pub const ARN_START: &str = "arn:aws:iam:::";

@@ -29,11 +29,6 @@ pub fn check(policy: &KeyPolicy) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether the policy needs `Feature::SignIn`.
-pub fn names_oidc_user(policy: &KeyPolicy) -> bool {
-    statements(policy).unwrap_or_default().iter().any(|statement| statement.names_oidc_user)
-}
-
 /// Whether two policies differ at most in the order of their lists.
 pub fn are_equal(a: &KeyPolicy, b: &KeyPolicy) -> bool {
     let sorted = |text: &str| Json::parse(text).map(Json::sorted);

@@ -28,10 +28,8 @@ use pattern::{Names, Pattern};
 pub struct Policy {
     statements: Vec<Statement>,
     pub dialect: Dialect,
-    /// A gateway of an earlier release cannot read the policy, and would deny everything.
-    pub needs_level_4: bool,
-    /// A release before `Feature::Events` cannot read it as a bucket's policy.
-    pub names_listening: bool,
+    /// A condition has one of [`context::RARE_KEYS`].
+    pub has_rare_keys: bool,
 }
 
 #[derive(Debug)]
@@ -100,7 +98,7 @@ impl Policy {
             names_oidc_user: false,
             is_void: false,
         };
-        Policy { statements: vec![statement], dialect: Dialect::Aws, needs_level_4: false, names_listening: false }
+        Policy { statements: vec![statement], dialect: Dialect::Aws, has_rare_keys: false }
     }
 
     /// `resource` is `bucket` or `bucket/key`.
@@ -178,7 +176,6 @@ impl Policy {
         })
     }
 
-    /// A release before `Feature::SignIn` cannot read it then.
     pub fn names_oidc_user(&self) -> bool {
         self.statements.iter().any(|statement| statement.names_oidc_user)
     }

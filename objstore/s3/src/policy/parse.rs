@@ -54,7 +54,6 @@ impl Policy {
         let listed = members.remove("Statement").map(Json::into_list).unwrap_or_default();
         check_no_more(&members)?;
 
-        let names_listening = listed.iter().any(names_listening);
         let numbered = (1..).zip(listed).map(|(n, json)| statement(json, holder, variables).map_err(|why| format!("statement {n}: {why}")));
         let statements: Vec<Statement> = numbered.collect::<Result<_, _>>()?;
 
@@ -63,12 +62,11 @@ impl Policy {
             return Err(format!("its patterns have more than {BACKTRACKING_MAX} characters after a *"));
         }
 
-        let needs_level_4 = statements.iter().flat_map(|statement| &statement.conditions).any(|condition| condition.needs_level_4);
-        if statements.is_empty() {
-            Err("it has no Statement".into())
-        } else {
-            Ok(Policy { statements, dialect, needs_level_4, names_listening })
-        }
+        let has_rare_keys = statements
+            .iter()
+            .flat_map(|statement| &statement.conditions)
+            .any(|condition| super::context::RARE_KEYS.contains(&condition.key.as_str()));
+        if statements.is_empty() { Err("it has no Statement".into()) } else { Ok(Policy { statements, dialect, has_rare_keys }) }
     }
 }
 
@@ -82,14 +80,6 @@ pub fn renamed_policy(text: &str, old: &str, new: &str) -> Result<String, String
     let rename = |text: String, end: &str| text.replace(&format!("{RESOURCE_PREFIX}{old}{end}"), &format!("{RESOURCE_PREFIX}{new}{end}"));
     let renamed = ["\"", "/", "\\/"].into_iter().fold(text.to_string(), rename);
     Policy::parse(&renamed, new).map(|_| stored_text(&renamed).into_owned())
-}
-
-/// Whether one of the statement's names matches only `s3:ListenBucketNotification`.
-fn names_listening(statement: &Json) -> bool {
-    let Json::Object(members) = statement else { return false };
-    let mut names = ["Action", "NotAction"].into_iter().filter_map(|element| members.get(element)).cloned().flat_map(Json::into_list);
-    let only_listening = Ok(Actions::from_iter([Action::ListenBucketNotification]));
-    names.any(|listed| actions(Negatable { listed, negated: false }, Holder::Bucket("")) == only_listening)
 }
 
 fn check_no_more(members: &Members) -> Result<(), String> {
@@ -161,7 +151,7 @@ fn statement(json: Json, holder: Holder<'_>, variables: bool) -> Result<Statemen
     }
 
     // Either mistake would leave data unprotected without a sign.
-    // Stored policies name the action for listeners with any resource, because earlier releases ignored it.
+    // Stored policies may name the action for listeners with any resource.
     let checked: Actions = actions.iter().filter(|action| *action != Action::ListenBucketNotification).collect();
     if denies && !negated && (checked != Actions::default() || !denies_by_name) && !checked.iter().any(is_covered) {
         let bucket = if let Holder::Bucket(name) = holder { name } else { "BUCKET" };

@@ -162,19 +162,18 @@ fn operators_follow_the_tables_of_iam() {
 
 #[test]
 fn dates_are_read_in_the_forms_of_iso_8601() {
-    for (date, needs_level_4) in [
-        ("1970-01-02", false),
-        ("1970-01-02T01:00:00+01:00", false),
-        ("1970-01-02T00:00:00+0000", true),
-        ("1970-01-01T22:30:00.000-0130", true),
-        ("1970-01-02T01:00:00+01", true),
-        ("1970-01-02T00:00Z", true),
-        ("1970-01-02T00:00:00", true),
-        ("19700102T000000Z", true),
+    for date in [
+        "1970-01-02",
+        "1970-01-02T01:00:00+01:00",
+        "1970-01-02T00:00:00+0000",
+        "1970-01-01T22:30:00.000-0130",
+        "1970-01-02T01:00:00+01",
+        "1970-01-02T00:00Z",
+        "1970-01-02T00:00:00",
+        "19700102T000000Z",
     ] {
         assert_eq!(super::seconds(date), Some(86_400.0), "{date}");
-        let policy = policy(&[json!({"Condition": {"DateLessThan": {"aws:CurrentTime": date}}})]).unwrap();
-        assert_eq!(policy.needs_level_4, needs_level_4, "{date}");
+        assert!(policy(&[json!({"Condition": {"DateLessThan": {"aws:CurrentTime": date}}})]).is_ok(), "{date}");
     }
     assert_eq!(["1970-01-02T00:00:00+2", "1970-13-01T00:00Z", "ü", ""].map(super::seconds), [None; 4]);
 }

@@ -25,7 +25,7 @@ use holdfast_objstore_base::real::random_bytes;
 
 const FIRST_LINE: &str = "holdfast-session-1";
 const FIRST_LINE_WITH_USER: &str = "holdfast-session-2";
-/// No name has a tab. Release 0.6.0 takes the line for a name, and the slash keeps that name out of `${oidc:user}`.
+/// No name has a tab.
 const SUBJECT_MARK: &str = "/\t";
 /// Generated permanent ids have no zero, and imported ones may not begin like this.
 const ID_PREFIX: &str = "HFTMP0";

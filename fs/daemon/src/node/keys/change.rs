@@ -22,7 +22,6 @@ impl Keyring {
             let old = table::send(&self.node, table::GetChangeableKeys { ids: vec![id.clone()] }).await?.pop();
             let old = old.ok_or_else(|| Kind::NotFound.because(format!("the key {id} has just been deleted")))?;
             let mut new = with_rights(&old, &request)?;
-            self.check_level(new.policy.as_ref())?;
             if let Some(secret) = &secret_key {
                 new.stored.sealed_secret = Secret(self.sealing_keys().await?.current.seal(secret.as_bytes()));
             }
