@@ -4,7 +4,6 @@ pub(crate) mod audit;
 mod gateway;
 mod hung;
 mod mount;
-mod older;
 mod tap;
 mod tapped;
 mod window;
@@ -13,7 +12,6 @@ pub use audit::look;
 pub use gateway::{Backend, Gateway};
 pub use hung::Hung;
 pub use mount::Mount;
-pub use older::IGNORED_HINTS;
 pub use tap::{Pause, Point, Tap};
 pub use tapped::Tapped;
 

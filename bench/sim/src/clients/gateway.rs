@@ -13,7 +13,7 @@ use futures::StreamExt;
 use holdfast_fs_node::HOME;
 use holdfast_meta_client::MetaService;
 use holdfast_objstore_base::budget::Budget;
-use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
+use holdfast_objstore_base::level::CurrentLevel;
 use holdfast_objstore_base::sim::Rng;
 use holdfast_objstore_client::Objects;
 use holdfast_objstore_proto::Code;
@@ -31,6 +31,7 @@ const PAUSE_MS_MAX: u64 = 1500;
 
 /// The cluster behind a gateway.
 pub struct Backend {
+    pub level: CurrentLevel,
     pub meta: Arc<dyn MetaService>,
     pub objects: Arc<dyn Objects>,
     pub code: Code,
@@ -80,7 +81,7 @@ impl Backend {
             connections_max: 1,
             unavailable_wait: Duration::from_secs(30),
             part_bytes_min: 0,
-            level: CurrentLevel::new(FormatLevel::NEWEST),
+            level: self.level,
         };
         Door::open(self.meta, self.objects, Budget::new(self.budget_bytes), config, Default::default()).await.map_err(|e| e.to_string())
     }

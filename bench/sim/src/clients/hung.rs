@@ -63,9 +63,6 @@ impl Objects for Hung {
         Box::pin(self.write_with(write, |write| self.inner.write(write)))
     }
     fn write_before_flush(&self, write: StripeWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
-        if self.tap.is_older() {
-            return self.write(write);
-        }
         Box::pin(self.write_with(write, |write| self.inner.write_before_flush(write)))
     }
     fn flush(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<Vec<Arc<StripeMeta>>>> {

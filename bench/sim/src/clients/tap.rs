@@ -2,13 +2,12 @@
 //!
 //! A held call was made at its usual moment, and only its future rests. Any scheduler could do the same, so a pause excuses nothing.
 
-use crate::coverage::Coverage;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::InodeId;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, OnceLock};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
@@ -58,18 +57,12 @@ pub struct Tap {
     pub refused_at: Mutex<Option<Instant>>,
     /// [`Bug::DroppedWhenFull`](crate::Bug::DroppedWhenFull) is planted.
     pub drops_when_full: AtomicBool,
-    /// Set for a mount that walks and syncs as release 0.7.0 does. The hints that it ignores are counted here.
-    pub older: OnceLock<Arc<Mutex<Coverage>>>,
 }
 
 impl Tap {
     /// The files that the leader may count as written by this client.
     pub fn possibly_held(&self) -> BTreeSet<InodeId> {
         &*self.writable.lock() | &*self.prefetching.lock()
-    }
-
-    pub fn is_older(&self) -> bool {
-        self.older.get().is_some()
     }
 
     pub fn new(committed: Arc<Notify>) -> Arc<Tap> {

@@ -1,6 +1,5 @@
 //! The metadata service behind a [`Tap`].
 
-use super::older::Events;
 use super::tap::{Point, Tap};
 use super::window::as_they_are;
 use bytes::Bytes;
@@ -44,11 +43,11 @@ impl MetaService for Tapped<dyn MetaService> {
     }
 
     fn connect_mount(&self, client: &str, bucket: Name, events: Arc<dyn SessionEvents>) -> Connecting<'_> {
-        self.wrap(self.inner.connect_mount(client, bucket, Arc::new(Events { inner: events, tap: self.tap.clone() })))
+        self.wrap(self.inner.connect_mount(client, bucket, events))
     }
 
     fn connect_reader(&self, client: &str, bucket: Name, events: Arc<dyn SessionEvents>) -> Connecting<'_> {
-        self.wrap(self.inner.connect_reader(client, bucket, Arc::new(Events { inner: events, tap: self.tap.clone() })))
+        self.wrap(self.inner.connect_reader(client, bucket, events))
     }
 }
 
@@ -88,7 +87,6 @@ impl Meta for Tapped<dyn Meta> {
     }
 
     fn guess(&self, guess: Guess) -> BoxFuture<'_, MetaResult<GuessReply>> {
-        assert!(!self.tap.is_older(), "a mount guesses without the feature");
         let asked = if guess.using() == Use::Read { Vec::new() } else { guess.inodes().to_vec() };
         self.tap.prefetching.lock().extend(&asked);
         let call = self.inner.guess(guess).inspect(move |reply| {
@@ -105,7 +103,7 @@ impl Meta for Tapped<dyn Meta> {
     }
 
     fn has(&self, feature: Feature) -> bool {
-        self.inner.has(feature) && !(feature == Feature::Guesses && self.tap.is_older())
+        self.inner.has(feature)
     }
 
     fn incarnation_for_returns(&self) -> Option<u32> {
@@ -113,7 +111,7 @@ impl Meta for Tapped<dyn Meta> {
     }
 
     fn take_inline_allowance(&self, bytes: usize) -> bool {
-        !self.tap.is_older() && self.inner.take_inline_allowance(bytes)
+        self.inner.take_inline_allowance(bytes)
     }
 
     pausable! {

@@ -29,6 +29,7 @@ mod shared;
 mod shortage;
 pub mod snapshots;
 mod threads;
+pub mod upgrade;
 pub mod versions;
 mod walks;
 
@@ -218,6 +219,7 @@ actions! {
     Operating 3 Call "change-disk" disks::change { disk: Below(12), how: Below(5) }
     Operating 1 Call "scrub" disks::scrub { site: Site, deep: Percent(60) }
     Operating 2 Call "configure" settings::configure { place: Place, what: Below(settings::KINDS) }
+    Operating 0 Call "upgrade" upgrade::raise { host: Below(4) }
     Operating 1 Call "restart" faults::restart { site: Site, host: Below(4) }
     Degraded 5 Fault "hurt-disk" disks::hurt { site: Site, disk: Below(12), how: Below(disks::HURTS) }
     Degraded 3 Fault "offline" offline::one { disk: Below(12), seconds: SECONDS, delay: OneOf(&[2, 3600, 3600]) }

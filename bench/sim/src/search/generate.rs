@@ -27,9 +27,9 @@ use holdfast_objstore_proto::Code;
 /// | `small_mounts` | Mounts cache almost nothing, and publish few extents at a time |
 /// | `lease` | The seconds of a lease. 0 keeps the shipped one |
 /// | `node_parity` | Remote clients have `parity=nodes`. Otherwise they choose, and few plans write enough for a trial |
-/// | `older_mounts` | One bit for each mount that walks and syncs as release 0.7.0 does |
 /// | `grows` | The cluster begins with one disk or one host, and grows to its layout before the first step |
 /// | `closing_mounts` | One bit for each mount that learns of no `sync`, and so commits at a close and a rename. The others then also get a `sync` that discards its error |
+/// | `previous_level` | A networked cluster begins at format level 9, until a step `upgrade` |
 pub const SETTINGS: &[&str] = &[
     "seed",
     "hosts",
@@ -53,9 +53,9 @@ pub const SETTINGS: &[&str] = &[
     "small_mounts",
     "lease",
     "node_parity",
-    "older_mounts",
     "grows",
     "closing_mounts",
+    "previous_level",
 ];
 
 /// Hosts, disks, further voters, K and M. Three devices in one process are left out: one alone cannot tell which log is the newest.
@@ -90,10 +90,18 @@ fn node_parity(seed: u64) -> u64 {
     Rng::new(seed ^ 0x9a217).below(3).min(1)
 }
 
-/// One seed in three has one or two older mounts. It takes nothing from the plan's random stream.
-fn older_mounts(seed: u64) -> u64 {
-    let mut rng = Rng::new(seed ^ 0x01de7);
-    if rng.below(3) == 0 { 1 + rng.below(6) } else { 0 }
+/// One seed in four begins at the previous format level. It takes nothing from the plan's random stream.
+fn previous_level(seed: u64) -> u64 {
+    u64::from(Rng::new(seed ^ 0x01de7).below(4) == 0)
+}
+
+/// Two in three of those raise the level at some step.
+fn add_upgrade(seed: u64, focus: [u64; 3], steps: &mut Vec<Step>) {
+    let mut generator = Generator { rng: Rng::new(seed ^ 0x7a15e), focus, is_small: true };
+    if generator.rng.below(3) > 0 {
+        let step = generator.named("upgrade");
+        steps.insert(generator.rng.below(steps.len() as u64) as usize, step);
+    }
 }
 
 /// One seed in three, if the layout is one that a cluster without a chosen code can reach. It takes nothing from the plan's random stream.
@@ -330,9 +338,9 @@ impl Plan {
         ];
         let mut settings = Values(SETTINGS.iter().copied().zip(values).collect());
         settings.set("node_parity", u64::from(hosts > 1) * node_parity(seed));
-        settings.set("older_mounts", u64::from(hosts > 1 && bug.is_none()) * older_mounts(seed));
         settings.set("grows", u64::from(bug.is_none() && grows(seed, [hosts, disks, voters, k, m])));
         settings.set("closing_mounts", u64::from(bug.is_none()) * closing_mounts(seed));
+        settings.set("previous_level", u64::from(hosts > 1 && bug.is_none() && !settings.is("grows")) * previous_level(seed));
 
         let least = |feature: &Feature| if is_about_space && SPACE.contains(feature) || needed.contains(feature) { 2 } else { 0 };
         let factor = |feature: &Feature| match feature {
@@ -395,6 +403,9 @@ impl Plan {
         }
         if bug.is_none() {
             add_compression(seed, focus, &mut steps);
+        }
+        if settings.is("previous_level") {
+            add_upgrade(seed, focus, &mut steps);
         }
         // A run ends by using a promise.
         let is_ending = |action: &Action| action.is_ending() || is_about_space && action.name == "fill";

@@ -188,9 +188,6 @@ impl Run {
         let place = [wanted, twin_of(wanted)].into_iter().find(is_mountable).unwrap_or(HOME);
         let gate = self.gates[place].try_read().ok()?;
         let mount = self.start_mount(place).await?;
-        if self.settings.get("older_mounts") >> slot & 1 == 1 {
-            mount.tap.older.get_or_init(|| self.coverage.clone());
-        }
         if self.settings.get("closing_mounts") >> slot & 1 == 1 {
             mount.vfs.commit_at_close();
         }

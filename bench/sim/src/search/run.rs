@@ -23,6 +23,7 @@ use futures::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_fs_node::Change;
 use holdfast_objstore_base::failpoint;
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::cluster::Roles;
 use holdfast_objstore_proto::meta::{Command, HistoryChange, Shape};
@@ -239,6 +240,9 @@ impl Run {
         } else {
             let world = World::new(setup.clone(), self.bug, self.clock, self.trace.clone());
             world.automatic_code.set(setup.grows || setup.seed.is_multiple_of(2));
+            if self.settings.is("previous_level") {
+                world.network.start_at_level(FormatLevel::V9);
+            }
             world.parity.set(if self.settings.is("node_parity") { Parity::Nodes } else { Parity::Auto });
             world.form(if setup.grows { 1 } else { hosts }, setup.osds as u16).await?;
             let site = self.sites[0].get_or_init(|| Site::new(Layout::Hosts(world), setup.clone()));
@@ -427,7 +431,7 @@ impl Run {
         // The joining rule requires each event that a report lists, also with a count of 0.
         REQUIRED_EVENTS.iter().for_each(|event| self.coverage.lock().add(Kind::Event, event, 0));
         self.coverage.lock().add(Kind::Event, properties::contained::JUDGED, 0);
-        self.coverage.lock().add(Kind::Event, crate::clients::IGNORED_HINTS, 0);
+        self.coverage.lock().add(Kind::Event, super::actions::upgrade::RAISED, 0);
         super::actions::lingering::required_events().for_each(|event| self.coverage.lock().add(Kind::Event, &event, 0));
         super::actions::owner_quotas::required_events().for_each(|event| self.coverage.lock().add(Kind::Event, &event, 0));
         let (digest, seconds) = (self.trace.digest().0, self.clock.now_ns() / 1_000_000_000);

@@ -13,6 +13,7 @@ use holdfast_fs_node::{Background, Change, Client, Condition, Tolerances, Verdic
 use holdfast_fs_vfs::{BehindMount, MountGroup};
 use holdfast_meta_client::MetaService;
 use holdfast_objstore_base::budget::Budget;
+use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use holdfast_objstore_client::Cluster;
 use holdfast_objstore_host::state::OsdState;
 use holdfast_objstore_proto::{Code, OsdId};
@@ -78,7 +79,7 @@ pub struct Access {
     /// The client dies with it.
     pub power: Arc<Power>,
     pub group: Option<Arc<MountGroup>>,
-    _client: Option<Arc<Client>>,
+    client: Option<Arc<Client>>,
 }
 
 impl Access {
@@ -86,7 +87,8 @@ impl Access {
     pub fn backend(&self, setup: &Setup, tap: Arc<Tap>) -> Backend {
         let objects = BehindMount { objects: self.objects.clone(), limit: REQUEST_WAIT };
         let meta = Arc::new(Tapped { inner: self.meta.clone(), tap: tap.clone() });
-        Backend { meta, objects: Hung::over(Arc::new(objects), tap), code: setup.code, budget_bytes: setup.budget_bytes }
+        let level = self.client.as_ref().map_or_else(|| CurrentLevel::new(FormatLevel::NEWEST), |client| client.level().clone());
+        Backend { level, meta, objects: Hung::over(Arc::new(objects), tap), code: setup.code, budget_bytes: setup.budget_bytes }
     }
 
     /// Ends a remote client's process.
@@ -222,7 +224,7 @@ impl Site {
                     network.crash(&address);
                     follower.upgrade().inspect(|client| client.stop());
                 });
-                Some(Access { meta, objects: client.objects(), budget: deps.budget, power, group: None, _client: Some(client) })
+                Some(Access { meta, objects: client.objects(), budget: deps.budget, power, group: None, client: Some(client) })
             }
             Layout::Process(process) => {
                 let running = process.running()?;
@@ -233,7 +235,7 @@ impl Site {
                     budget,
                     power: running.devices.power().clone(),
                     group: process.group.borrow().clone(),
-                    _client: None,
+                    client: None,
                 })
             }
         }

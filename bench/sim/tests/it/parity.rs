@@ -6,7 +6,6 @@ use holdfast_bench_sim::multinode::{Broken, Mounted, ParityFault, World, simulat
 use holdfast_fs_node::osd_locations;
 use holdfast_fs_vfs::{Caller, CreateArgs, LookupReply, OpenFlags, ROOT, ReadArgs, WriteArgs};
 use holdfast_objstore_base::failpoint::must_reach;
-use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::sim::Rng;
 use holdfast_objstore_client::Objects;
 use holdfast_objstore_proto::parity::Parity;
@@ -190,19 +189,6 @@ fn a_write_outlives_a_node_that_dies_while_it_computes_parity() {
         world.power_on(victim).await?;
         world.await_redundancy().await?;
         read_without(world, &[OsdId(1), OsdId(4)], FILES).await
-    });
-}
-
-#[test]
-fn below_level_8_a_mount_sends_its_parity_and_cannot_measure_its_link() {
-    scenario(async |world| {
-        world.network.start_at_level(FormatLevel::V7);
-        world.build(3, 2, CODE).await?;
-        let mount = mount_with(world, Parity::Nodes, WRITER).await?;
-        assert_eq!(save_files(world, &mount, WRITER, 0).await, 1.5);
-        assert_eq!(mount.client.objects().metrics().node_parity_fallbacks(), 0);
-        assert!(mount.client.remote_osds().measure_bandwidth().await.unwrap_err().contains("admin upgrade"));
-        Ok(())
     });
 }
 

@@ -14,7 +14,6 @@ use holdfast_meta_client::locks::{LockChange, LockClass, LockMode, LockOutcome};
 use holdfast_meta_client::remote::wire::{Answer, Caching, Call, LockUpdate, Notice};
 use holdfast_meta_client::{Meta, MetaError, NoEvents, Use};
 use holdfast_meta_server::Service;
-use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_client::remote::wire::{self, Op, Report};
 use holdfast_objstore_client::space::Claim;
 use holdfast_objstore_client::{Objects, ShardFault, StripeWrite};
@@ -407,13 +406,10 @@ fn expiry_ends_sessions_and_open_connections() {
 }
 
 #[test]
-fn a_scoped_token_needs_format_level_3_and_existing_buckets() {
+fn a_scoped_token_needs_existing_buckets() {
     scenario(async |world| {
-        world.network.start_at_level(FormatLevel::V2);
         world.build(3, 1, CODE).await?;
         let refusal = async |names: &[&str]| create_token(world, Some(names), false, None).await.unwrap_err().to_string();
-        assert!(refusal(&["home"]).await.contains("format level 3"));
-        world.node(0).upgrade().await.unwrap();
         assert!(refusal(&["home", "missing"]).await.contains("no bucket \"missing\""));
         assert!(refusal(&[]).await.contains("1 to 64 buckets"));
         create_token(world, Some(&["home"]), false, None).await.unwrap();

@@ -140,24 +140,33 @@ fn ordinary_steps_reach_the_paths_of_idle_mounts_small_files_and_updated_files()
 }
 
 #[test]
-fn older_mounts_ignore_hints_and_send_no_guesses_or_flushed_puts() {
-    let marks = ["vfs.hint_followed", "vfs.listed_ahead", "vfs.opens_guessed", "vfs.long_inline", "client.put_flushed"];
-    let reached = |older_mounts: u64| {
-        let plan = format!(
-            "settings seed=1 hosts=3 disks=1 k=2 m=1 segment_kib=1024 segments=64 checkpoint_kib=256 day=5 older_mounts={older_mounts}
-             hand-over other=1 third=2 how=1 then=1
-             hand-over other=1 third=2 nested=1 how=1 then=1
-             hand-over other=1 third=2 how=0 then=3
-             commit count=5 kib=24
-             commit count=2 kib=70"
-        );
-        let coverage = pass(&plan.parse().unwrap()).coverage;
-        (coverage.count(Kind::Event, "hints that older mounts ignored") > 0, marks.map(|mark| coverage.count(Kind::Mark, mark) > 0))
-    };
+fn walks_and_commits_reach_hints_guesses_and_flushed_puts() {
+    let plan = "settings seed=1 hosts=3 disks=1 k=2 m=1 segment_kib=1024 segments=64 checkpoint_kib=256 day=5
+                hand-over other=1 third=2 how=1 then=1
+                hand-over other=1 third=2 nested=1 how=1 then=1
+                hand-over other=1 third=2 how=0 then=3
+                commit count=5 kib=24
+                commit count=2 kib=70";
+    let coverage = pass(&plan.parse().unwrap()).coverage;
 
-    assert_eq!(reached(0b010), (true, [true; 5]));
-    // The audit has a mount of its own, which sends hints.
-    assert_eq!(reached(0b111), (true, [false; 5]));
+    for mark in ["vfs.hint_followed", "vfs.listed_ahead", "vfs.opens_guessed", "vfs.long_inline", "client.put_flushed"] {
+        assert!(coverage.count(Kind::Mark, mark) > 0, "{mark}");
+    }
+}
+
+#[test]
+fn a_cluster_at_the_previous_level_is_raised_beside_writes_and_keeps_it_through_a_restore() {
+    let plan = "settings seed=1 hosts=3 disks=1 k=2 m=1 segment_kib=1024 segments=64 checkpoint_kib=256 day=5 previous_level=1
+                write kib=70 sync=1
+                put path=1 kib=20
+                backup
+                stream path=2 kib=70 gap=300 overlap=1
+                upgrade host=1
+                write mount=1 path=3 kib=70 sync=1
+                power-cut seconds=1
+                restore-metadata";
+
+    assert_eq!(pass(&plan.parse().unwrap()).coverage.count(Kind::Event, "format levels raised"), 1);
 }
 
 #[test]

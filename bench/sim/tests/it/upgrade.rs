@@ -9,16 +9,16 @@ use holdfast_objstore_rpc::{Protocol, Release};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Runs `steps` on three hosts at level 2. Afterwards every acknowledged file must be intact.
-fn scenario(seed: u64, osds_per_host: u16, code: Code, steps: impl AsyncFnOnce(&World, &Ledger) -> Result<(), Broken>) {
-    scenario_after(Release::first_networked(), seed, osds_per_host, code, steps);
+fn previous_release() -> Release {
+    Release { newest_protocol: Protocol::V8, newest_level: FormatLevel::V9.0, name: "0.8.0+88121586".into(), ..Release::current() }
 }
 
-/// The same at the newest level of `old`, which is installed at the address "old".
-fn scenario_after(old: Release, seed: u64, osds_per_host: u16, code: Code, steps: impl AsyncFnOnce(&World, &Ledger) -> Result<(), Broken>) {
+/// Runs `steps` on three hosts at the level of the previous release, which is installed at the address "old".
+/// Afterwards every acknowledged file must be intact.
+fn scenario(seed: u64, osds_per_host: u16, code: Code, steps: impl AsyncFnOnce(&World, &Ledger) -> Result<(), Broken>) {
     let result = simulate(seed, None, true, async |world| {
-        world.network.start_at_level(FormatLevel(old.newest_level));
-        world.network.install("old", old);
+        world.network.start_at_level(FormatLevel::V9);
+        world.network.install("old", previous_release());
         world.build(3, osds_per_host, code).await?;
         let ledger = Ledger::default();
         steps(world, &ledger).await?;
@@ -48,22 +48,8 @@ async fn restart(world: &World, host: usize, release: Release) -> Result<(), Bro
 
 #[test]
 fn an_upgrade_waits_for_every_node_and_mount_and_then_reaches_them_all() {
-    upgrade_from(&Release::first_networked(), "0.2.0 (1b00535)");
-    upgrade_from(&Release::second_networked(), "0.2.1 (2f2fba71)");
-    let third = Release { oldest_protocol: Protocol::V1, newest_protocol: Protocol::V3, newest_level: 4, name: "0.3.0+40f9d604".into() };
-    upgrade_from(&third, "0.3.0 (40f9d604)");
-    let fourth = Release { oldest_protocol: Protocol::V1, newest_protocol: Protocol::V4, newest_level: 5, name: "0.4.0+6709e4d5".into() };
-    upgrade_from(&fourth, "0.4.0 (6709e4d5)");
-    let fifth = Release { oldest_protocol: Protocol::V1, newest_protocol: Protocol::V5, newest_level: 6, name: "0.5.0+9c8a9cfa".into() };
-    upgrade_from(&fifth, "0.5.0 (9c8a9cfa)");
-    let sixth = Release { oldest_protocol: Protocol::V1, newest_protocol: Protocol::V6, newest_level: 7, name: "0.6.0+6f7944fa".into() };
-    upgrade_from(&sixth, "0.6.0 (6f7944fa)");
-    let seventh = Release { oldest_protocol: Protocol::V1, newest_protocol: Protocol::V7, newest_level: 8, name: "0.7.0+92ac6178".into() };
-    upgrade_from(&seventh, "0.7.0 (92ac6178)");
-}
-
-fn upgrade_from(release: &Release, name: &str) {
-    scenario_after(release.clone(), 1, 1, Code::new(2, 1), async |world, ledger| {
+    let (release, name) = (previous_release(), "0.8.0 (88121586)");
+    scenario(1, 1, Code::new(2, 1), async |world, ledger| {
         world.join(3, Roles::default(), 0).await?;
         let (old, new) = (world.mount("old", "ledger").await?, world.mount("new", "ledger").await?);
         restart(world, 2, release.clone()).await?;
@@ -89,13 +75,13 @@ fn upgrade_from(release: &Release, name: &str) {
 
 #[test]
 fn an_older_mount_behind_a_newer_relay_stops_the_upgrade() {
-    scenario_after(Release::second_networked(), 1, 2, Code::new(4, 2), async |world, ledger| {
+    scenario(1, 2, Code::new(4, 2), async |world, ledger| {
         let leader = World::address(world.leader().await?);
         ["old", "new"].into_iter().for_each(|mount| world.network.partition(mount, &leader));
         let (old, new) = (world.mount("old", "ledger").await?, world.mount("new", "ledger").await?);
-        assert_refused(world, "on old runs release 0.2.1 (2f2fba71)").await;
+        assert_refused(world, "on old runs release 0.8.0 (88121586)").await;
         old.vfs.shutdown().await.expect("unmounts");
-        assert_eq!(world.node(0).upgrade().await, Ok(FormatLevel::V3));
+        assert_eq!(world.node(0).upgrade().await, Ok(FormatLevel::V9));
         world.network.heal();
         ledger.fill(&new.vfs, 2).await
     });

@@ -1,6 +1,6 @@
 //! Draws many short episodes for one running cluster. Each has two or three features, two small files, pauses, and a check at its end.
 
-use super::{Generator, closing_mounts, node_parity, older_mounts, pick};
+use super::{Generator, closing_mounts, node_parity, pick, previous_level};
 use crate::search::actions::{ACTIONS, Action, Mode};
 use crate::search::feature::Feature;
 use crate::search::mounts::MOUNTS;
@@ -39,8 +39,8 @@ impl Plan {
             ("small_mounts", u64::from(rng.below(3) == 0)),
             ("lease", 5),
             ("node_parity", u64::from(hosts > 1) * node_parity(seed)),
-            ("older_mounts", u64::from(hosts > 1) * older_mounts(seed)),
             ("closing_mounts", closing_mounts(seed)),
+            ("previous_level", u64::from(hosts > 1) * previous_level(seed)),
         ]);
 
         let mut generator = Generator { rng, focus: [0; 3], is_small: true };
