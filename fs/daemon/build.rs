@@ -7,7 +7,7 @@ const API: &str = "holdfast.api.v1";
 /// Fields that the JSON output leaves out when they are absent. Other absent fields are null.
 const OMITTED_IF_ABSENT: [&str; 7] =
     ["Bucket.warning", "Bucket.reencoding", "Key.secret_key", "Key.policy", "Scope.prefix", "Scope.mounts_only", "Scope.root_squash"];
-/// Fields that travel beside the JSON of released nodes.
+/// Fields that travel beside the JSON of `Admin/Meta`.
 const BULK_DATA: [&str; 2] = ["BeginBackupReply.data", "ReadBackupReply.data"];
 
 fn main() -> std::io::Result<()> {

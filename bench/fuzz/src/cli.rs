@@ -8,7 +8,7 @@ mod settings;
 
 use holdfast_fs_csi::parse;
 use holdfast_fs_daemon::admin::{console, methods};
-use holdfast_fs_daemon::node::{forward, released};
+use holdfast_fs_daemon::node::forward;
 use holdfast_fs_daemon::settings::duration;
 use holdfast_fs_daemon::sign_in::code_flow;
 use holdfast_fs_daemon::storage::encryption::wrapped::WrappedKey;
@@ -199,11 +199,6 @@ fn admin_request(bytes: &[u8]) {
     drop(serde_json::from_slice::<Vec<holdfast_fs_daemon::api::OwnerQuota>>(bytes));
     if let Ok((_, data)) = forward::split_line(bytes) {
         assert!(bytes.ends_with(data));
-    }
-    let json: serde_json::Value = serde_json::from_slice(bytes).unwrap_or_default();
-    let document = (holdfast_fs_daemon::api::Codec::json().encode)(&json);
-    for route in std::collections::BTreeSet::from_iter(released::routes()) {
-        drop([bytes, &document].map(|message| released::read_on_socket(route, message)));
     }
 }
 

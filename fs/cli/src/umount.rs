@@ -123,7 +123,6 @@ impl Helper {
     }
 }
 
-/// A process before release 0.4.0 knows only its own mount point, and not a bind mount that has outlived it.
 async fn connect(dir: &Path) -> anyhow::Result<(Client, String)> {
     let (mut client, point) = Client::by_mount(dir).await?;
     let status = client.status().await?;

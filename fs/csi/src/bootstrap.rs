@@ -12,7 +12,6 @@ use holdfast_fs_daemon::api;
 use holdfast_fs_daemon::node::Status;
 use holdfast_fs_daemon::storage::files;
 use holdfast_objstore_base::clock::Clock;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_rpc::token::Token;
 use secrets::Secrets;
@@ -59,8 +58,7 @@ impl Publisher {
 
     async fn publish(&self, secrets: &Secrets) -> anyhow::Result<()> {
         let mut client = Client::by_data(&self.data).await?;
-        let document = client.status().await?;
-        let status: Status = serde_json::from_value(document.clone())?;
+        let status = client.typed_status().await?;
         ensure!(status.leader.is_some(), "the cluster has no leader");
         let is_leader = status.leader == status.node;
 
@@ -72,25 +70,14 @@ impl Publisher {
         self.record_replicas(secrets, &status).await?;
 
         let Some(driver) = &self.driver else { return Ok(()) };
-        let has_level_5 =
-            document["format_level"].as_u64().context("the status lacks the format level")? >= u64::from(Feature::ScopedTokens.level().0);
 
         if is_leader {
             let (joined, has_token) = (status.nodes.len(), secrets.token(&driver.secret).await?.is_some());
             ensure!(has_token || joined >= self.nodes, "{joined} of {} nodes have joined", self.nodes);
-            if has_level_5 {
-                driver.renew_for_mounts(&mut client, secrets).await?;
-            }
+            driver.renew_for_mounts(&mut client, secrets).await?;
             driver.renew_for_controller(&mut client, secrets).await?;
         }
 
-        // Below level 5, the node plugins share the controller's token. They must not wait for a leader of this release to get it.
-        if let Some(secret) = driver.mounts_secret.as_ref().filter(|_| !has_level_5) {
-            let shared = secrets.token(&driver.secret).await?.context("the controller has no token yet")?;
-            if secrets.token(secret).await?.is_none_or(|present| is_leader && present != shared) {
-                secrets.set_token(secret, &String::from_utf8_lossy(&shared)).await?;
-            }
-        }
         Ok(())
     }
 

@@ -145,13 +145,7 @@ impl Controller {
     async fn check_cloned(&self, admin: &mut Admin, source: &csi::ContentSource, existing: &api::Bucket) -> Result<()> {
         let (source, snapshot, _) = self.find_source(admin, source).await?;
         let name = &existing.name;
-        let is_clone = match admin.call(api::CheckCloneRequest { source: source.clone(), name: name.clone(), snapshot }).await {
-            Ok(reply) => reply.is_clone,
-            Err(status) if matches!(status.code(), Code::NotFound | Code::Unavailable) => return Err(status),
-            // A release before 0.5.0 lacks the call.
-            Err(_) => !existing.empty || admin.call(api::GetBucketRequest { name: source }).await?.empty,
-        };
-        if is_clone {
+        if admin.call(api::CheckCloneRequest { source, name: name.clone(), snapshot }).await?.is_clone {
             return Ok(());
         }
         Err(Status::already_exists(format!("the bucket {name} exists, and is no copy of the requested source; rename or delete it")))

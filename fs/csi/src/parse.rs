@@ -8,7 +8,7 @@ use std::time::Duration;
 
 pub use holdfast_objstore_proto::csi::{DELETED_SUFFIX, SNAPSHOT_PREFIX};
 
-/// An attribute of a volume that has a writing access mode after a reading one. Release 0.3.0 ignores keys with a slash.
+/// An attribute of a volume that has a writing access mode after a reading one.
 pub const WRITABLE: &str = "holdfast.csi/writable";
 /// Ends the id of each volume that the driver has created. A bucket has no other record of its creator.
 const CREATED_LABEL: &str = "#provisioned";

@@ -83,10 +83,6 @@ impl Bucket {
     pub(crate) fn usage_entry(&self) -> Value {
         json!({ "name": self.name, "bytes": self.bytes, "files": self.files, "quota": self.quota })
     }
-
-    pub(crate) fn named(buckets: Vec<Bucket>, name: &str) -> Result<Bucket, Error> {
-        buckets.into_iter().find(|bucket| bucket.name == name).ok_or_else(|| Kind::NotFound.because(format!("there is no bucket {name}")))
-    }
 }
 
 impl From<Value> for GetStatusReply {

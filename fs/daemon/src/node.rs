@@ -29,7 +29,6 @@ mod owner_quotas;
 mod protection;
 pub mod quota;
 pub(crate) mod rates;
-pub mod released;
 mod repacking;
 pub(crate) mod replicas;
 pub(crate) mod s3_settings;

@@ -33,7 +33,6 @@ use crate::storage::{LogOptions, Storage, cache, etcd, sealing, store};
 use crate::supervision::Supervisor;
 use anyhow::{Context, bail};
 use holdfast_fs_node::{Error, ensure_home};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_host::credentials::Credentials;
 use holdfast_objstore_host::layout::Layout;
@@ -590,9 +589,7 @@ async fn meet_leader<F: Foreground>(node: &LocalNode, member: &Member, local_key
         if !layout.is_replicated() {
             ensure_home(&*member.meta(), member.code(), crate::owner()).await.map_err(|e| Error::Unavailable(e.to_string()))?;
         }
-        if member.node.client().level().has(Feature::Topology) {
-            crate::node::topology::announce_zone(member).await;
-        }
+        crate::node::topology::announce_zone(member).await;
         node.root.start(Some(member), local_keys).await
     };
 

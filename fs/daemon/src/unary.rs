@@ -16,7 +16,7 @@ pub type HttpRequest = http::Request<tonic::body::Body>;
 pub type HttpResponse = http::Response<tonic::body::Body>;
 
 pub const REQUEST_BYTES_MAX: usize = 16 << 10;
-/// The largest reply is a piece of a backup from release 0.1.0, with one very large record.
+/// The largest reply is a piece of a backup with one very large record.
 const REPLY_BYTES_MAX: usize = 80 << 20;
 /// The server writes each HTTP/2 frame separately. The default of 16 KiB would take 256 writes for one page of a replica.
 const FRAME_BYTES_MAX: u32 = 256 << 10;

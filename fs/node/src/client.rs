@@ -8,7 +8,7 @@ use holdfast_meta_client::remote::{RemoteConfig, RemoteMeta};
 use holdfast_meta_manager::{Error, Health, Result};
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::clock::Clock;
-use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
+use holdfast_objstore_base::level::CurrentLevel;
 use holdfast_objstore_client::remote::{OsdLocation, RemoteCluster, Role};
 use holdfast_objstore_client::{Cluster, Config};
 use holdfast_objstore_proto::Code;
@@ -135,9 +135,9 @@ impl Client {
         leader.address.map(|_| NodeId(leader.term.leader))
     }
 
-    /// The leader's verdict. `None` if it does not answer in time, and below format level 4.
+    /// The leader's verdict. `None` if it does not answer in time.
     pub async fn health(&self) -> Option<Health> {
-        if !self.level().allows(FormatLevel::V4) || !self.has_leader() {
+        if !self.has_leader() {
             return None;
         }
         let reply = tokio::time::timeout(HEALTH_TIMEOUT, self.link.call_leader(Call::Health, HEALTH_TIMEOUT)).await;

@@ -23,7 +23,7 @@ fn samples() -> Vec<Vec<u8>> {
     let member = Member { host: "a".into(), address: "a:7400".into(), roles: Roles { meta: true, osd: true } };
     let map = founding_map(&member, Code::new(1, 0), &[(OsdId(0), DeviceId(1), false)], 1).expect("a valid founder");
     let join = Join { token: TokenId(1), hash: [1; 32], key: [2; 32], member, osds: 2 };
-    let report = OsdReport { path: "/d/osd.0".into(), failure: Some(sentences::OSD_LOCKED.into()), ..OsdReport::default() };
+    let report = OsdReport { path: "/d/osd.0".into(), failure: Some("EIO".into()), ..OsdReport::default() };
     let heartbeat = Heartbeat { osds: vec![report], replica_failure: Some("the disk of /d has failed".into()), ..Heartbeat::default() };
     let messages = [
         encode(&Request { known: map.version, call: Call::Manager(manager::Request::Join(join)) }),
@@ -65,8 +65,7 @@ fn body(bytes: &[u8]) {
     }
 
     if let Ok(text) = str::from_utf8(bytes) {
-        assert!(sentences::subject(text).into_iter().chain(sentences::host(text)).all(|word| !word.contains(' ')));
-        assert!(!sentences::osd_failure(text, true).is_in_service() && text.starts_with(sentences::mechanism(text).0));
+        assert!(text.starts_with(sentences::mechanism(text).0));
     }
 
     if let Ok(Response { map: Some(map), .. }) = Response::decode(&message)

@@ -15,13 +15,12 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_meta_client::retry::jitter;
 use holdfast_meta_log::raft::generation;
 use holdfast_meta_manager::{Error, MapObserver, Result};
-use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::rng::Rng;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_client::{Cluster, Objects, Upkeep};
 use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, NodeId, Term};
 use holdfast_objstore_proto::sentences;
-use holdfast_objstore_rpc::{self as rpc, Channel, Network, Protocol, Release, Service, Target};
+use holdfast_objstore_rpc::{self as rpc, Channel, Network, Release, Service, Target};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -190,7 +189,7 @@ impl Link {
 
     /// For an idle mount: completes when it is used again.
     fn rest(&self) -> Option<impl Future<Output = ()> + Send + '_> {
-        self.objects.as_ref().filter(|_| self.network.level().allows(FormatLevel::V8))?.admission().rest()
+        self.objects.as_ref()?.admission().rest()
     }
 
     /// Gives way to a probe when the mount is used again, because only a response brings the current topology.
@@ -266,31 +265,23 @@ impl Link {
         self.channel(&target).release(timeout).await
     }
 
-    /// Returns the node's history. A release without histories is only probed, and has an empty one.
+    /// Returns the node's history.
     pub async fn testify(&self, target: Target, testimony: Testimony, timeout: Duration) -> Result<History, rpc::Error> {
-        let call = Call::History(testimony);
-        if self.release_of(target.clone(), timeout).await?.protocol() < call.protocol() {
-            return self.call(target, Call::Probe, timeout).await.map(|_| History::default());
-        }
-        match self.call(target, call, timeout).await? {
+        match self.call(target, Call::History(testimony), timeout).await? {
             Ok(Reply::History(history)) => Ok(history),
             _ => Err(rpc::Error::Unreachable("the node did not show its history".into())),
         }
     }
 
     /// Makes one attempt. A call is not sent to a release that lacks it.
-    pub async fn call(&self, target: Target, call: Call, timeout: Duration) -> Result<Result<Reply>, rpc::Error> {
-        let channel = self.channel(&target);
-        if call.protocol() > Protocol::V1 {
-            let release = channel.release(timeout).await?;
-            if release.protocol() < call.protocol() {
-                return Err(rpc::Error::Refused(format!(
-                    "{} runs release {}, which lacks this request",
-                    target.address,
-                    release.version()
-                )));
-            }
-        }
+pub async fn call(&self, target: Target, call: Call, timeout: Duration) -> Result<Result<Reply>, rpc::Error> {
+let channel = self.channel(&target);
+if call.protocol() > Protocol::V8 {
+let release = channel.release(timeout).await?;
+if release.protocol() < call.protocol() {
+return Err(rpc::Error::Refused(format!("{} runs release {}, which lacks this request", target.address, release.version())));
+}
+}
 
         let body = self.objects.as_ref().map_or_else(Bytes::new, |objects| encode_known_topology(objects.topology().version));
         let request = Request { known: self.map.get().version, call }.encode(body)?;

@@ -77,7 +77,7 @@ impl LocalOsd {
         let LocalOsd { service, path, allocated_bytes, observation, why } = self;
         let (space, failure, damage) =
             if observation.is_in_service() { (service.space(), None, why) } else { (OsdSpace::default(), why, None) };
-        let (lost, observed) = (matches!(observation, Observation::Failed | Observation::Hung), Some(observation));
-        OsdReport { id: service.osd(), device: service.device(), path, space, allocated_bytes, failure, lost, damage, observed }
+        let lost = matches!(observation, Observation::Failed | Observation::Hung);
+        OsdReport { id: service.osd(), device: service.device(), path, space, allocated_bytes, failure, lost, damage, observation }
     }
 }

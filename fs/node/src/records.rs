@@ -2,7 +2,6 @@
 
 use holdfast_meta_server::{PackStore, Service};
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::meta::{CodeChange, Command};
 use holdfast_objstore_proto::scan::{Balance, ScanResult, SpanSummary};
 use holdfast_objstore_proto::scrub::ScrubRecord;
@@ -70,10 +69,10 @@ impl Records for ServiceRecords {
         self.0.next_stripe().map_err(|e| e.to_string())
     }
     fn keeps_scans(&self) -> bool {
-        self.0.format_level().is_ok_and(|level| level >= FormatLevel::V3)
+        true
     }
     fn lists_sharded(&self) -> bool {
-        self.0.format_level().is_ok_and(|level| level.has(Feature::ScanRecords))
+        true
     }
     fn summaries(&self, from: StripeId, max: usize) -> Result<Vec<SpanSummary>, String> {
         self.0.span_summaries(from, max).map_err(|e| e.to_string())
@@ -82,7 +81,7 @@ impl Records for ServiceRecords {
         self.0.balance().map_err(|e| e.to_string())
     }
     fn keeps_scrubs(&self) -> bool {
-        self.0.format_level().is_ok_and(|level| level.has(Feature::ScanRecords))
+        true
     }
     fn scrubs(&self) -> Result<Option<ScrubRecord>, String> {
         self.0.scrubs().map_err(|e| e.to_string())

@@ -24,7 +24,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The caller has just seen a leader with a quorum. This covers an election.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Ends the earlier replicas of the node `own`, which is not running. Returns the version of its next one. Needs format level 5.
+/// Ends the earlier replicas of the node `own`, which is not running. Returns the version of its next one.
 pub async fn announce_replacement(network: Arc<dyn Network>, own: NodeId, map: ClusterMap) -> Result<MapVersion> {
     let link = Link::new(network, Vec::new(), Arc::new(map), Arc::new(drop::<Arc<ClusterMap>>));
     let announce = async {

@@ -1,16 +1,15 @@
 //! The messages of `Service::Cluster`, in postcard encoding. Variants are only appended.
 //!
-//! From format level 3 on, the body of a response is the level as a little-endian u32.
-//! From level 5 on, the topology follows it, if that is newer than the version in the body of the request.
+//! The body of a response is the level as a little-endian u32.
+//! The topology follows it, if that is newer than the version in the body of the request.
 //!
-//! From release 0.7.0 on, [`HeartbeatFacts`] follow a request with a heartbeat, and a list of [`Observation`]s follows `Reply::Reports`.
-//! Older nodes ignore those bytes.
+//! [`HeartbeatFacts`] follow a request with a heartbeat, and a list of [`Observation`]s follows `Reply::Reports`.
 
 use crate::{History, LevelStep};
 use bytes::Bytes;
 use holdfast_meta_manager::{self as manager, Heartbeat, HeartbeatFacts, OsdReport};
-use holdfast_objstore_base::level::{Feature, FormatLevel};
-use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, Term, TokenId, TokenKind};
+use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, Term, TokenId};
 use holdfast_objstore_proto::disks::Observation;
 use holdfast_objstore_proto::scope::{Permit, Question};
 use holdfast_objstore_proto::topology::Topology;
@@ -44,7 +43,7 @@ impl Request {
     pub fn decode(message: &Message) -> Result<Request, rpc::Error> {
         let mut request: Request = message.value()?;
         if let Call::Heartbeat(heartbeat) | Call::Manager(manager::Request::Report(heartbeat)) = &mut request.call {
-            heartbeat.complete(message.value::<(Request, HeartbeatFacts)>().ok().map(|(_, facts)| facts));
+            heartbeat.complete(message.value::<(Request, HeartbeatFacts)>()?.1);
         }
         Ok(request)
     }
@@ -114,27 +113,9 @@ pub(crate) enum Testimony {
 }
 
 impl Call {
-    /// The first protocol version that has the call.
-    pub fn protocol(&self) -> Protocol {
-        match self {
-            Call::Upgrade { .. } | Call::LevelStep { .. } | Call::Manager(manager::Request::CheckStop(_)) => Protocol::V2,
-            Call::History(_) | Call::Permit { .. } | Call::Manager(manager::Request::CreateScopedToken(_)) => Protocol::V2,
-            Call::Manager(manager::Request::AddLostMembers(_)) => Protocol::V2,
-            Call::Manager(manager::Request::CheckAdminToken { .. }) => Protocol::V3,
-            Call::Manager(manager::Request::CreateToken { kind: TokenKind::Admin(_), .. }) => Protocol::V3,
-            Call::Manager(manager::Request::CreateRootSquashToken(_)) => Protocol::V8,
-            Call::Health => Protocol::V3,
-            Call::StoreMap | Call::Manager(manager::Request::ReplaceReplica) => Protocol::V4,
-            Call::ReserveStop | Call::StopClaim => Protocol::V4,
-            Call::Manager(manager::Request::CreateToken { kind: TokenKind::MountsOnly(_) | TokenKind::Replica(_), .. }) => Protocol::V4,
-            Call::Manager(manager::Request::Change(manager::Change::ReleaseMountToken(_))) => Protocol::V4,
-            Call::ProbeDisks => Protocol::V5,
-            Call::Manager(manager::Request::CheckOffline(_) | manager::Request::ReportDisks { .. }) => Protocol::V5,
-            Call::LongWatch => Protocol::V7,
-            Call::Hardware => Protocol::V9,
-            _ => Protocol::V1,
-        }
-    }
+    /// The protocol version that the receiver must speak. Every peer speaks version 8.
+pub fn protocol(&self) -> Protocol {
+match self { Call::Hardware => Protocol::V9, _ => Protocol::V8 } }
 
     /// How long a leader holds the call while the map does not change.
     pub fn wait(&self) -> Duration {
@@ -147,7 +128,7 @@ impl Call {
 }
 
 pub(crate) fn encode_level(level: FormatLevel) -> Bytes {
-    if level >= FormatLevel::V3 { Bytes::copy_from_slice(&level.0.to_le_bytes()) } else { Bytes::new() }
+    Bytes::copy_from_slice(&level.0.to_le_bytes())
 }
 
 /// The body of a request. It is empty until the sender has received a topology.
@@ -156,7 +137,7 @@ pub(crate) fn encode_known_topology(version: MapVersion) -> Bytes {
 }
 
 pub(crate) fn response_body(level: FormatLevel, topology: &Topology, request_body: &[u8]) -> Bytes {
-    if !level.has(Feature::Topology) || topology.version <= decode::<MapVersion>(request_body).unwrap_or_default() {
+    if topology.version <= decode::<MapVersion>(request_body).unwrap_or_default() {
         return encode_level(level);
     }
     [encode_level(level), encode(topology)].concat().into()
@@ -195,17 +176,15 @@ pub(crate) struct Response {
 impl Response {
     pub fn encode(&self, body: Bytes) -> Result<Message, rpc::Error> {
         match &self.reply {
-            Ok(Reply::Reports(reports)) => Message::new(&(self, Vec::from_iter(reports.iter().map(OsdReport::observation))), body),
+            Ok(Reply::Reports(reports)) => Message::new(&(self, Vec::from_iter(reports.iter().map(|report| report.observation))), body),
             _ => Message::new(self, body),
         }
     }
 
     pub fn decode(message: &Message) -> Result<Response, rpc::Error> {
         let mut response: Response = message.value()?;
-        if let Ok(Reply::Reports(reports)) = &mut response.reply
-            && let Ok((_, observations)) = message.value::<(Response, Vec<Observation>)>()
-        {
-            OsdReport::complete(reports, observations);
+        if let Ok(Reply::Reports(reports)) = &mut response.reply {
+            OsdReport::complete(reports, message.value::<(Response, Vec<Observation>)>()?.1);
         }
         Ok(response)
     }
@@ -227,35 +206,29 @@ pub(crate) enum Reply {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_objstore_proto::sentences::OSD_LOCKED;
 
-    /// Its sentence contradicts its observation, which shows which of the two a receiver has used.
     fn report() -> OsdReport {
-        OsdReport { path: "/d/osd.0".into(), failure: Some(OSD_LOCKED.into()), observed: Some(Observation::Late), ..OsdReport::default() }
+        OsdReport { observation: Observation::Late, ..OsdReport::default() }
     }
 
     #[test]
-    fn a_heartbeat_is_typed_between_new_nodes_and_parsed_from_an_older_one() {
-        let (replica_failure, failed_replica_dir) = (Some("the disk of /d has failed".into()), Some("/e".into()));
-        let heartbeat = Heartbeat { osds: vec![report()], replica_failure, failed_replica_dir, ..Heartbeat::default() };
+    fn a_heartbeat_arrives_with_its_facts() {
+        let heartbeat = Heartbeat { osds: vec![report()], failed_replica_dir: Some("/e".into()), ..Heartbeat::default() };
         let request = Request { known: MapVersion::default(), call: Call::Heartbeat(heartbeat) };
-        let (new, released) = (request.encode(Bytes::new()).unwrap(), Message::new(&request, Bytes::new()).unwrap());
-        assert!(new.head.starts_with(&released.head));
 
-        for (message, observation, dir) in [(new, Observation::Late, "/e"), (released, Observation::Locked, "/d")] {
-            let Call::Heartbeat(heard) = Request::decode(&message).unwrap().call else { panic!("another call") };
-            assert_eq!((heard.osds[0].observation(), heard.failed_replica_dir.as_deref()), (observation, Some(dir)));
-        }
+        let Call::Heartbeat(heard) = Request::decode(&request.encode(Bytes::new()).unwrap()).unwrap().call else { panic!("another call") };
+        assert_eq!((heard.osds[0].observation, heard.failed_replica_dir.as_deref()), (Observation::Late, Some("/e")));
+        assert!(Request::decode(&Message::new(&request, Bytes::new()).unwrap()).is_err());
     }
 
     #[test]
-    fn reports_are_typed_between_new_nodes_and_parsed_from_an_older_one() {
+    fn reports_arrive_with_their_observations() {
         let response = Response { leads: None, map: None, reply: Ok(Reply::Reports(vec![report()])) };
-        let (new, released) = (response.encode(Bytes::new()).unwrap(), Message::new(&response, Bytes::new()).unwrap());
 
-        for (message, observation) in [(new, Observation::Late), (released, Observation::Locked)] {
-            let Ok(Reply::Reports(reports)) = Response::decode(&message).unwrap().reply else { panic!("another reply") };
-            assert_eq!(reports[0].observation(), observation);
-        }
+        let Ok(Reply::Reports(reports)) = Response::decode(&response.encode(Bytes::new()).unwrap()).unwrap().reply else {
+            panic!("another reply")
+        };
+        assert_eq!(reports[0].observation, Observation::Late);
+        assert!(Response::decode(&Message::new(&response, Bytes::new()).unwrap()).is_err());
     }
 }

@@ -2,8 +2,6 @@
 
 use crate::condition::{Condition, Finding};
 use crate::remedy::Remedy;
-use holdfast_objstore_proto::disks::Observation;
-use holdfast_objstore_proto::sentences;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -70,46 +68,14 @@ impl Condition {
     }
 }
 
-/// A node before release 0.7.0 sends only the code and the sentence.
 impl Finding {
-    pub fn about(&self) -> About {
-        self.about.clone().unwrap_or_else(|| {
-            let is_local = matches!(self.code.as_str(), "LogCopyBehind" | "MetadataDirectoryMissing");
-            let subject = sentences::subject(&self.text).filter(|_| !is_local).map(String::from);
-            let host = sentences::host(&self.text).filter(|_| is_local).map(String::from);
-            About { subject, host, directory: None, remedy: self.remedy_of_older_node() }
-        })
-    }
-
     /// Whether it concerns the metadata in this data directory.
     pub fn is_about_directory(&self, dir: &str) -> bool {
-        match &self.about {
-            Some(about) => about.directory.as_deref() == Some(dir),
-            None => sentences::names_directory(&self.text, dir),
-        }
+        self.about.directory.as_deref() == Some(dir)
     }
 
     /// Whether it says that the metadata replica of this node has stopped.
     pub fn is_stopped_replica_of(&self, node: &str) -> bool {
-        let has_stopped = self.code == "ReplicaStopped" || self.code == "Other" && sentences::is_stopped_replica(&self.text);
-        has_stopped && self.about().subject.as_deref() == Some(node)
-    }
-
-    fn remedy_of_older_node(&self) -> Option<Remedy> {
-        let unless_it_returns = |replacement| match sentences::osd_failure(&self.text, true) {
-            Observation::Hung | Observation::Late => Remedy::AwaitDisk,
-            Observation::AwaitsSpace => Remedy::FreeSpace,
-            _ => replacement,
-        };
-        Some(match self.code.as_str() {
-            "OsdLost" | "OsdOutOfService" => unless_it_returns(Remedy::ReconnectOrReplace),
-            "UnusedOsdLost" => unless_it_returns(Remedy::ReplaceOrRemove),
-            "OsdOffline" => Remedy::BringOnline,
-            "OsdLocked" => Remedy::ProvideKey,
-            "OsdRebuilding" => Remedy::AwaitRebuild,
-            "OsdDamaged" => Remedy::AwaitRepair,
-            "OsdUnreachable" => Remedy::CheckNetwork,
-            _ => return None,
-        })
+        self.code == "ReplicaStopped" && self.about.subject.as_deref() == Some(node)
     }
 }

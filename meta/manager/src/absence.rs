@@ -5,8 +5,6 @@
 //! | In maintenance, or down for less than the rebuild delay | Stay | Stays |
 //! | Down for longer | Are rebuilt up to one spare shard per stripe | Moves if no further voter may fail |
 //! | Given up, after a day or on command | Are all rebuilt | Moves |
-//!
-//! Below format level 5 nothing of this is stored, so each leader starts the day again.
 
 use crate::about::Named;
 use crate::condition::Condition;
@@ -14,7 +12,6 @@ use crate::manager::Manager;
 use crate::members::label;
 use crate::protocol::{Result, refused};
 use holdfast_meta_server::Service;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::units::format_duration;
 use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, NodeState};
 use holdfast_objstore_proto::meta::Command;
@@ -32,9 +29,7 @@ pub async fn begin_outage_policy(service: &Service) -> Result<()> {
 }
 
 async fn store(service: &Service, policy: &OutagePolicy) -> Result<()> {
-    if service.format_level()?.has(Feature::OutagePolicy) {
-        service.propose(Command::SetOutagePolicy(Box::new(policy.clone()))).await?;
-    }
+    service.propose(Command::SetOutagePolicy(Box::new(policy.clone()))).await?;
     Ok(())
 }
 
@@ -78,9 +73,6 @@ impl Manager {
     /// The label of a node whose absence may be changed.
     async fn check_absence_change(&self, id: NodeId) -> Result<String> {
         self.store.confirm().await?;
-        if !self.store.service.format_level()?.has(Feature::OutagePolicy) {
-            return refused("this needs format level 5: run `holdfast admin upgrade`");
-        }
         self.store.map().nodes.get(&id).map_or_else(|| refused(format!("there is no {id}")), |node| Ok(label(id, node)))
     }
 

@@ -27,11 +27,9 @@ pub fn layout(map: &ClusterMap) -> Vec<Site> {
     staying.filter_map(|osd| Some(Site { host: map.nodes.get(&osd.node)?.host_id, device: osd.device })).collect()
 }
 
-/// Records that nobody chose the founder's `code`. Call it before the first map is committed. It does nothing below format level 3.
+/// Records that nobody chose the founder's `code`. Call it before the first map is committed.
 pub async fn begin_automatic_codes(service: &Service, code: Code) -> Result<()> {
-    if service.read(|kv| format_level(kv))? >= FormatLevel::V3 {
-        service.propose(Command::ChangeCodes(CodeChange::Begin(code))).await?;
-    }
+    service.propose(Command::ChangeCodes(CodeChange::Begin(code))).await?;
     Ok(())
 }
 
@@ -115,9 +113,6 @@ impl Manager {
     pub(crate) async fn set_code(&self, code: Code) -> Result<String> {
         self.store.confirm().await?;
         code.carried_by(self.store.map().osds.values().filter(|osd| !osd.is_leaving()).count()).map_err(Error::Refused)?;
-        if code.needs_level_3() && self.store.service.read(|kv| format_level(kv))? < FormatLevel::V3 {
-            return Err(Error::Refused("more than 16 data shards need format level 3: run `holdfast admin upgrade`".into()));
-        }
         if self.is_default_automatic()? {
             self.store.service.propose(Command::ChangeCodes(CodeChange::DefaultChosen)).await?;
         }

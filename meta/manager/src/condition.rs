@@ -1,6 +1,6 @@
 //! Everything that `status` reports as wrong, with its code, its severity and its wording.
 //!
-//! Programs may compare the sentences of release 0.1.0, so those follow `or` and stay in `reasons`, `warnings` and `notes`.
+//! Programs may compare the released sentences, so those follow `or` and stay in `reasons`, `warnings` and `notes`.
 
 use crate::about::{About, Named};
 use crate::policy::Health;
@@ -76,8 +76,8 @@ conditions! {
     Failed NoLeader(detail: String) "no leader answers{detail}";
     Failed MetadataFailed(why: String) "metadata: {why}";
     Degraded ReplicaStopped(node: Named, why: String, _dir: Option<String>) "the metadata of {node} has stopped: {why}";
-    Degraded VotersMissing(now: usize, goal: usize, waiting: String, until: &'static str)
-        "the metadata has {now} of {goal} voters; {waiting} cannot vote {until}";
+    Degraded VotersMissing(now: usize, goal: usize, waiting: String)
+        "the metadata has {now} of {goal} voters; {waiting} cannot vote yet";
     Degraded LogCopyBehind(text: String, _dir: String) "{text}";
     Degraded MetadataUnderprotected(copies: usize, step: &'static str)
         "the metadata survives fewer lost disks than the data, until it has {copies} copies; {step}";
@@ -138,7 +138,6 @@ conditions! {
     Warning CodeLosesZone(code: Code, better: Code)
         "buckets with the code {code} do not survive the loss of a zone; `holdfast bucket set BUCKET --code {better}` re-encodes their data";
     Warning HostsWithoutZone(hosts: String) "the loss of a zone may not be survived, because these hosts have no --zone: {hosts}";
-    Warning ZoneNeedsUpgrade(zone: String) "--zone {zone} has no effect until `holdfast admin upgrade`";
     Warning StripesOutsideClass(count: u64)
         "{count} stripes have shards outside their bucket's device class; they move when enough OSDs of that class are up and have free space";
     Warning NoMetadataBackup()
@@ -205,12 +204,11 @@ pub struct Finding {
     pub code: String,
     pub severity: Severity,
     pub text: String,
-    /// Releases before 0.7.0 do not send it, so read it with [`Finding::about`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) about: Option<About>,
+    #[serde(default)]
+    pub about: About,
 }
 
-/// The health and its conditions. Older releases send only the lists of sentences.
+/// The health and its conditions.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Verdict {
@@ -236,7 +234,7 @@ impl Verdict {
             list.extend(sentences.last().map(|released| format!("{prefix}{released}")));
             self.health = self.health.max(health);
             let text = for_terminal(&format!("{prefix}{}", sentences[0]));
-            self.conditions.push(Finding { code: code.into(), severity, text, about: Some(condition.about()) });
+            self.conditions.push(Finding { code: code.into(), severity, text, about: condition.about() });
         }
     }
 
@@ -244,8 +242,8 @@ impl Verdict {
     pub fn add_of_host(&mut self, host: Option<&str>, conditions: impl IntoIterator<Item = Condition>) {
         let known = self.conditions.len();
         self.add(&host.map_or(String::new(), |host| format!("{host}: ")), conditions);
-        for about in self.conditions[known..].iter_mut().filter_map(|found| found.about.as_mut()) {
-            about.host = host.map(String::from);
+        for found in &mut self.conditions[known..] {
+            found.about.host = host.map(String::from);
         }
     }
 
@@ -269,7 +267,7 @@ impl Verdict {
         if self.conditions.is_empty() {
             let reason = [Severity::Ok, Severity::Degraded, Severity::Failed][self.health as usize];
             for (severity, list) in [(reason, &self.reasons), (Severity::Warning, &self.warnings), (Severity::Note, &self.notes)] {
-                let finding = |text: &String| Finding { code: "Other".into(), severity, text: for_terminal(text), about: None };
+                let finding = |text: &String| Finding { code: "Other".into(), severity, text: for_terminal(text), about: About::default() };
                 self.conditions.extend(list.iter().map(finding));
             }
         }
@@ -304,7 +302,7 @@ mod tests {
         assert!(verdict.health == Health::Ok && verdict.conditions[0].code == "Full" && verdict.conditions[0].text.ends_with("still work"));
         verdict.add("", [Condition::StripesUnreadable(2), Condition::StripesInRepair(1)]);
         assert_eq!((verdict.health, &verdict.reasons[1][..]), (Health::Failed, "2 stripes have lost more than their code can replace"));
-        let older = Verdict { conditions: Vec::new(), ..verdict }.completed();
-        assert_eq!((older.conditions.len(), older.conditions[3].severity), (4, Severity::Warning));
+        let bare = Verdict { conditions: Vec::new(), ..verdict }.completed();
+        assert_eq!((bare.conditions.len(), bare.conditions[3].severity), (4, Severity::Warning));
     }
 }

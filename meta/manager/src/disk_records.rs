@@ -4,10 +4,9 @@
 //! Every other change is committed at once. Hosts repeat their reports for a new leader, so a failover loses nothing that they still know.
 
 use holdfast_meta_server::Service;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::disks::{DiskRecord, DiskReport, ErrorCounts, Opening};
-use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, Reply};
+use holdfast_objstore_proto::meta::{Command, MetaResult, Reply};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -70,7 +69,6 @@ impl DiskRecords {
 
     /// Sets the totals of an OSD to zero, durably.
     pub async fn clear(&self, osd: OsdId) -> MetaResult<()> {
-        self.service.format_level()?.require(Feature::DiskRecords).map_err(|e| MetaError::Invalid(e.to_string()))?;
         self.with_state(|state| {
             state.records.entry(osd).or_default().errors = ErrorCounts::default();
             state.changed.insert(osd);
@@ -92,7 +90,7 @@ impl DiskRecords {
         let _one = self.storing.lock().await;
         let begun = Instant::now();
         let changes: Vec<_> = self.with_state(|state| state.changed.iter().map(|osd| (*osd, state.records.get(osd).cloned())).collect())?;
-        if changes.is_empty() || !self.service.format_level()?.has(Feature::DiskRecords) {
+        if changes.is_empty() {
             return Ok(());
         }
         // A refused commit is not repeated sooner either.

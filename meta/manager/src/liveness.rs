@@ -59,7 +59,7 @@ impl Liveness {
     }
 
     fn is_locked(&self, node: NodeId, osd: OsdId) -> bool {
-        self.current(node).and(self.report(node, osd)).is_some_and(|report| report.observation() == Observation::Locked)
+        self.current(node).and(self.report(node, osd)).is_some_and(|report| report.observation == Observation::Locked)
     }
 
     /// The number of heartbeats from the node in this term.

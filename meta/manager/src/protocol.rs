@@ -4,12 +4,11 @@ use crate::ClusterStatus;
 use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, Roles, Secret, Secrets, TokenEntry, TokenId, TokenKind};
 use holdfast_objstore_proto::disks::{DiskReport, Observation};
 use holdfast_objstore_proto::meta::MetaError;
-use holdfast_objstore_proto::sentences::{self, TWIN};
+use holdfast_objstore_proto::sentences::TWIN;
 use holdfast_objstore_proto::shard::OsdSpace;
 use holdfast_objstore_proto::{Code, DeviceId, OsdId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::time::Duration;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -81,7 +80,7 @@ pub enum Request {
     Change(Change),
     /// Answers `Obstacles`. Needs protocol version 2.
     CheckStop(NodeId),
-    /// Answers `Token`. Needs format level 3.
+    /// Answers `Token`.
     CreateScopedToken(NewScopedToken),
     /// The sender's map from before a recovery. Answers `Done` once the map has its later members. Needs protocol version 2.
     AddLostMembers(Box<ClusterMap>),
@@ -92,14 +91,14 @@ pub enum Request {
     },
     /// The sender will start an empty replica. Answers `Done` once the map says so. Needs protocol version 4.
     ReplaceReplica,
-    /// Answers `Obstacles`. Needs format level 6.
+    /// Answers `Obstacles`.
     CheckOffline(OsdId),
-    /// Answers `Done`, with `store` only after the commit. Needs format level 6.
+    /// Answers `Done`, with `store` only after the commit.
     ReportDisks {
         reports: Vec<DiskReport>,
         store: bool,
     },
-    /// Answers `Token`. Needs format level 9.
+    /// Answers `Token`.
     CreateRootSquashToken(NewScopedToken),
 }
 
@@ -148,9 +147,9 @@ pub enum Change {
     RemoveNode(NodeId),
     /// Revokes the token of a Kubernetes mount, unless a session uses it. Needs protocol version 4.
     ReleaseMountToken(TokenId),
-    /// For this long, the node's absence starts no rebuild. Zero ends that. Needs format level 5.
+    /// For this long, the node's absence starts no rebuild. Zero ends that.
     SetMaintenance(NodeId, Duration),
-    /// Stops expecting a node back that is down. Needs format level 5.
+    /// Stops expecting a node back that is down.
     RebuildNode(NodeId),
 }
 
@@ -194,7 +193,7 @@ pub struct Heartbeat {
     pub failed_replica_dir: Option<String>,
 }
 
-/// What the released encoding of a [`Heartbeat`] has no fields for. It follows the message, where older nodes ignore it.
+/// What the released encoding of a [`Heartbeat`] has no fields for. It follows the message.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct HeartbeatFacts {
     /// In the order of the heartbeat's OSDs.
@@ -204,18 +203,16 @@ pub struct HeartbeatFacts {
 
 impl Heartbeat {
     pub fn facts(&self) -> HeartbeatFacts {
-        HeartbeatFacts { osds: self.osds.iter().map(OsdReport::observation).collect(), failed_replica_dir: self.failed_replica_dir.clone() }
+        HeartbeatFacts {
+            osds: self.osds.iter().map(|report| report.observation).collect(),
+            failed_replica_dir: self.failed_replica_dir.clone(),
+        }
     }
 
-    /// Completes a decoded heartbeat. A node before release 0.7.0 sends no facts.
-    pub fn complete(&mut self, facts: Option<HeartbeatFacts>) {
-        if let Some(facts) = facts {
-            OsdReport::complete(&mut self.osds, facts.osds);
-            self.failed_replica_dir = facts.failed_replica_dir;
-        } else if let Some(why) = &self.replica_failure {
-            let mut dirs = self.osds.iter().filter_map(|osd| Path::new(&osd.path).parent()?.to_str());
-            self.failed_replica_dir = dirs.find(|dir| sentences::names_directory(why, dir)).map(String::from);
-        }
+    /// Completes a decoded heartbeat.
+    pub fn complete(&mut self, facts: HeartbeatFacts) {
+        OsdReport::complete(&mut self.osds, facts.osds);
+        self.failed_replica_dir = facts.failed_replica_dir;
     }
 }
 
@@ -232,24 +229,16 @@ pub struct OsdReport {
     pub lost: bool,
     /// A fault of an OSD that still serves.
     pub damage: Option<String>,
-    /// It travels beside the report, and not from a node before release 0.7.0. Read it with [`OsdReport::observation`].
+    /// It travels beside the report.
     #[serde(skip)]
-    pub observed: Option<Observation>,
+    pub observation: Observation,
 }
 
 impl OsdReport {
-    pub fn observation(&self) -> Observation {
-        self.observed.unwrap_or_else(|| match (&self.failure, &self.damage) {
-            (Some(why), _) => sentences::osd_failure(why, self.lost),
-            (None, Some(what)) => sentences::osd_damage(what),
-            (None, None) => Observation::Serving,
-        })
-    }
-
     /// Gives decoded reports the observations that have followed them.
     pub fn complete(reports: &mut [OsdReport], observations: Vec<Observation>) {
         for (report, observation) in reports.iter_mut().zip(observations) {
-            report.observed = Some(observation);
+            report.observation = observation;
         }
     }
 }

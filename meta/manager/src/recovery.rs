@@ -67,9 +67,9 @@ impl Manager {
     }
 
     /// A later leader skips again, because it cannot know of this skip.
-    fn owes_skip(&self, map: &ClusterMap) -> Result<bool> {
+    fn owes_skip(&self, map: &ClusterMap) -> bool {
         let has_skipped = self.skipped_to.lock().is_some_and(|next_node| map.next_node >= next_node);
-        Ok(!has_skipped && self.deps.unconfirmed.load(Ordering::Acquire) && self.replicates_unconfirmed()?)
+        !has_skipped && self.deps.unconfirmed.load(Ordering::Acquire)
     }
 
     /// Why no id may be assigned now. The skip would shut out a node that may have the shards of unreadable stripes.
@@ -77,7 +77,7 @@ impl Manager {
         const WHY: &str = "some recovered data is unreadable, and may be on a node that a new member would shut out; \
                            first start all surviving nodes, or run holdfast meta confirm";
         let map = self.store.map();
-        if !self.owes_skip(&map)? {
+        if !self.owes_skip(&map) {
             return Ok(None);
         }
         let (osds, has_lost) = (self.availability(&map), self.deps.repair.progress().lost > 0);
@@ -105,7 +105,7 @@ impl Manager {
         obstacle: Option<Error>,
         assign: impl FnOnce(&mut ClusterMap) -> Result<T>,
     ) -> Result<T> {
-        if !self.owes_skip(map)? {
+        if !self.owes_skip(map) {
             return assign(map);
         }
         let next_node = map.next_node;
@@ -120,7 +120,7 @@ impl Manager {
     /// Confirms recovered metadata. Members that no node has reported count as removed from now on. Not cancel-safe.
     pub async fn confirm_recovery(&self) -> Result<()> {
         let skip = self.store.update(|map, _| {
-            if self.owes_skip(map)? {
+            if self.owes_skip(map) {
                 skip_member_ids(map);
             }
             Ok(())

@@ -186,7 +186,7 @@ fn disk_facts<'a>(map: &'a ClusterMap, id: OsdId, osd: &OsdEntry, report: Option
         None => Contact::Unreported,
         Some(report) => {
             let why = report.failure.as_deref().or(report.damage.as_deref());
-            Contact::Observed { observation: report.observation(), why, answers_leader }
+            Contact::Observed { observation: report.observation, why, answers_leader }
         }
     };
     let host = map.nodes.get(&osd.node).map_or("", |node| node.host.as_str());
@@ -302,9 +302,7 @@ impl Manager {
         let chosen = self.chosen_voters(map, &voters);
         if !external && chosen.len() > voters.len() {
             let (now, goal, waiting) = (voters.len(), chosen.len(), list(chosen.difference(&voters)));
-            let blocked = self.deps.unconfirmed.load(Ordering::Acquire) && !self.replicates_unconfirmed().unwrap_or(true);
-            let until = if blocked { "until `holdfast meta confirm`" } else { "yet" };
-            status.add(Condition::VotersMissing(now, goal, waiting, until));
+            status.add(Condition::VotersMissing(now, goal, waiting));
         }
 
         status.tolerance.metadata = match voters.len() {

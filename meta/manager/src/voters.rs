@@ -5,9 +5,7 @@ use crate::manager::{Manager, TICK};
 use crate::members::is_replaced;
 use crate::protocol::{Error, Result, refused};
 use crate::zones::ZONES_MIN;
-use holdfast_meta_core::format_level;
 use holdfast_meta_log::{Member, MemberChange};
-use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::cluster::{ClusterMap, HostId, NodeId, NodeState};
 use holdfast_objstore_proto::topology::Zones;
 use std::collections::{BTreeMap, BTreeSet};
@@ -138,35 +136,24 @@ impl Manager {
             }
             return Ok(());
         }
-        match next_step(&map, &members, &self.chosen_voters(&map, &voters_of(&members))) {
-            Some(MemberChange::Voters(_)) if !self.others_may_lead().await? => {}
-            Some(change) => {
-                self.store.log.change_members(term, change.clone()).await?;
-                if let MemberChange::Voters(voters) = change {
-                    tracing::info!("the metadata voters are now {}", crate::status::list(&voters));
-                }
-            }
-            None => {}
+        let Some(change) = next_step(&map, &members, &self.chosen_voters(&map, &voters_of(&members))) else { return Ok(()) };
+        if matches!(change, MemberChange::Voters(_)) {
+            self.replicate_unconfirmed().await?;
+        }
+        self.store.log.change_members(term, change.clone()).await?;
+        if let MemberChange::Voters(voters) = change {
+            tracing::info!("the metadata voters are now {}", crate::status::list(&voters));
         }
         Ok(())
     }
 
-    /// A leader that does not know that the metadata is unconfirmed would delete the unreferenced shards. Below format level 3,
-    /// other nodes cannot learn of it.
-    async fn others_may_lead(&self) -> Result<bool> {
+    /// A leader that does not know that the metadata is unconfirmed would delete the unreferenced shards.
+    async fn replicate_unconfirmed(&self) -> Result<()> {
         if !self.deps.unconfirmed.load(Ordering::Acquire) {
-            return Ok(true);
+            return Ok(());
         }
         self.store.confirm().await?;
-        if !self.replicates_unconfirmed()? {
-            return Ok(false);
-        }
-        self.deps.replica.replicate_unconfirmed(&self.store.service).await.map_err(|e| Error::Unavailable(e.to_string()))?;
-        Ok(true)
-    }
-
-    pub(crate) fn replicates_unconfirmed(&self) -> Result<bool> {
-        Ok(self.store.service.read(|kv| format_level(kv))? >= FormatLevel::V3)
+        self.deps.replica.replicate_unconfirmed(&self.store.service).await.map_err(|e| Error::Unavailable(e.to_string()))
     }
 
     pub(crate) async fn set_voters(&self, count: u8) -> Result<String> {
@@ -176,8 +163,8 @@ impl Manager {
         if ![1, 3, 5].contains(&count) {
             return refused("a cluster has 1, 3 or 5 voters");
         }
-        if count > 1 && !self.others_may_lead().await? {
-            return refused("the recovered metadata is unconfirmed: run holdfast meta confirm first");
+        if count > 1 {
+            self.replicate_unconfirmed().await?;
         }
 
         let set = self.store.update(|map, _| {

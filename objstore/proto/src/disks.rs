@@ -5,13 +5,12 @@ pub use holdfast_objstore_base::real::drive::Drive;
 use serde::{Deserialize, Serialize};
 
 /// What a host observes of one of its OSDs. It crosses the network in postcard encoding, so variants are only appended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Observation {
+    #[default]
     Serving,
     /// It serves, but has left a call unanswered for this long.
-    Slow {
-        seconds: u64,
-    },
+    Slow { seconds: u64 },
     /// It is new, and does not have its shards yet.
     Filling,
     /// It serves, but some of its shards are corrupt or missing.

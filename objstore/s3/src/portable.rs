@@ -109,10 +109,6 @@ impl BucketSettings {
         self.policy.is_some()
     }
 
-    pub fn need_versions(&self) -> bool {
-        self.versioning.is_some() || self.object_lock.is_some()
-    }
-
     /// The settings that differ from the `current` ones, by name. Those that restrict access come before those that grant it.
     pub fn changes(&self, bucket: &str, current: &Self) -> Result<Vec<(&'static str, SettingChange)>, String> {
         let is_versioned =

@@ -1,4 +1,4 @@
-//! The arguments of `holdfast token`. Its released spelling, `cluster token`, also takes the flags of release 0.2.1.
+//! The arguments of `holdfast token`. Its older spelling, `cluster token`, takes further flags.
 
 use super::duration::{Period, period};
 use super::{Cli, DataDir, Of, Removal};

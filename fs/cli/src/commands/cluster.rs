@@ -34,9 +34,7 @@ pub async fn run(command: Cluster) -> anyhow::Result<()> {
             let mut client = data.connect().await?;
             let status = status_from_leader(&mut client).await?;
             print_settings(&status);
-            if status.more["format_level"].as_u64() >= Some(5) {
-                print_s3_settings(&client.call(api::GetS3SettingsRequest {}).await?);
-            }
+            print_s3_settings(&client.call(api::GetS3SettingsRequest {}).await?);
             Ok(())
         }
         Cluster::Set { code, rebuild_after, repair_share, compress, new_buckets, disks_encrypted, data } => {

@@ -76,7 +76,7 @@ pub async fn run(command: Fs) -> anyhow::Result<()> {
         Fs::Info { of, json } => {
             let mut client = of.cluster.connect().await?;
             let bucket = find(&mut client, &of.bucket).await?;
-            // An older release lacks this call.
+            // The bucket is also shown without a leader, which this call needs.
             let rules = client.call(api::GetBucketRulesRequest { name: of.bucket.clone() }).await.ok();
             if json {
                 let mut document = serde_json::json!(bucket);

@@ -27,7 +27,6 @@ pub async fn run(command: Key) -> anyhow::Result<()> {
             let key = if import.is_none() && request.policy.is_none() {
                 client.call(settings).await?
             } else {
-                // A call of its own, because an older node would ignore new fields and create a key with all rights.
                 client.call(request).await?.key.unwrap_or_default()
             };
 

@@ -126,9 +126,7 @@ fn show_progress(done: &Written) {
 
 fn describe_backup(Written { about, rows, bytes }: Written, keep: Option<std::time::Duration>) -> String {
     let hold = match (about.expires_ns, keep) {
-        (None, None) => {
-            "the cluster does not hold its data; that needs a healthy cluster at format level 3 (`holdfast admin upgrade`)".into()
-        }
+        (None, None) => "the cluster does not hold its data; that needs a healthy cluster".into(),
         (None, Some(_)) => "the cluster does not hold its data".into(),
         (Some(end), None) => format!("hold {} keeps its data until {}, unless space gets short", about.hold(), time(end)),
         (Some(end), Some(_)) => format!("hold {} keeps its data until {}", about.hold(), time(end)),

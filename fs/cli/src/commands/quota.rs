@@ -56,11 +56,7 @@ pub async fn run(command: Quota) -> anyhow::Result<()> {
                 quota.versions.iter().for_each(|kept| println!("{}", super::versions::describe_kept(&quota.bucket, kept)));
             }
 
-            let owners = match owners::list(&mut client, bucket).await {
-                // A node of an earlier release does not know the call, and its cluster has no such quotas.
-                Err(error) if error.downcast_ref::<api::Error>().is_some_and(|error| error.kind == api::Kind::Refused) => Vec::new(),
-                listed => listed?,
-            };
+            let owners = owners::list(&mut client, bucket).await?;
             if !owners.is_empty() {
                 print!("\n{}", owners::table(&owners));
             }

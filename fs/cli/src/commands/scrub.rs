@@ -24,7 +24,7 @@ pub async fn run(deep: bool, quick: bool, detach: bool, mut client: Client) -> a
         let status = client.typed_status().await?;
         let running = status.scrub.state.running.as_ref().map(|running| running.started_ns);
         if status.term.is_some() && status.term != term && status.repair.state != "unknown" {
-            // Below format level 5, a new leader knows nothing of this scrub.
+            // A new leader knows only of a scrub whose start was stored.
             if started_ns.is_none() || started_ns != running.or(last(&status).map(|done| done.started_ns)) {
                 eprintln!("the leader changed; starting the scrub again");
                 return Box::pin(run(deep, quick, detach, client)).await;

@@ -35,7 +35,7 @@ fn table(json: &Value, all: bool) -> anyhow::Result<String> {
     lines.extend(if is_remote_mount { mount_lines(&status) } else { cluster_lines(&status) });
     lines.extend(sync_lines(s).map(|line| ("sync", line)));
     lines.extend(class_line(&s["classes"]).map(|line| ("classes", line)));
-    lines.push(("release", release(s)));
+    lines.push(("release", version(s["release"].as_str(), s["commit"].as_str())));
     lines.extend(restarts(&s["supervisor"]).map(|line| ("restarts", line)));
     lines.extend(format_line(s, all).map(|line| ("format", line)));
     if all || is_remote_mount {
@@ -100,7 +100,7 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 /// A line for each cause. Without `all`, the details below it are only counted.
 fn cause_lines(status: &Document, all: bool) -> Lines {
     let mut lines = Lines::new();
-    for cause in causes(&status.verdict.clone().completed().conditions, status, Audience::Operator) {
+    for cause in causes(&status.verdict.conditions, status, Audience::Operator) {
         let label = match cause.severity {
             Severity::Warning => "warning",
             Severity::Note => "note",
@@ -126,7 +126,7 @@ fn compression_line(method: &Value, RawSpace { live, saved, .. }: &RawSpace) -> 
 fn space_lines(Document { space, more: s, .. }: &Document) -> Lines {
     let code = s["code"].as_str().filter(|_| s["store"].is_null()).map_or(String::new(), |code| format!(" in the code {code}"));
     let [used, total, free] = [space.usable_used, space.usable_total, space.usable_free].map(human);
-    // A remote mount of an older release reports no space.
+    // A remote mount may not know the space.
     let mut lines = Vec::from_iter(
         (space.usable_total > 0 || !code.is_empty()).then(|| ("space", format!("{used} used of {total}, {free} free for data{code}"))),
     );
@@ -367,15 +367,8 @@ fn section(head: &[&str], rows: Vec<Vec<String>>) -> String {
     if rows.is_empty() { String::new() } else { format!("\n{}", crate::table::render(head, rows)) }
 }
 
-/// The first two releases report no name. Their newest format level tells them apart.
-fn release(status: &Value) -> String {
-    let unnamed = if status["newest_format_level"].is_null() { "40e203f" } else { "1b00535" };
-    version(status["release"].as_str().or(Some(unnamed)), status["commit"].as_str())
-}
-
 fn format_line(status: &Value, all: bool) -> Option<String> {
-    // The first release reports no level.
-    let level = status["format_level"].as_u64().unwrap_or(1);
+    let level = status["format_level"].as_u64()?;
     match status["newest_format_level"].as_u64().filter(|newest| *newest > level) {
         Some(newest) => Some(format!("level {level} (`holdfast admin upgrade` raises it to {newest})")),
         None => all.then(|| format!("level {level}")),
@@ -449,18 +442,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_release_is_shown_with_its_number_and_commit() {
-        for (status, shown) in [
-            (serde_json::json!({}), "0.1.0 (40e203f)"),
-            (serde_json::json!({"newest_format_level": 2}), "0.2.0 (1b00535)"),
-            (serde_json::json!({"release": "0.2.0-dev"}), "0.2.1 (2f2fba71)"),
-            (serde_json::json!({"release": "0.3.0", "commit": "0123abcd"}), "0.3.0 (0123abcd)"),
-        ] {
-            assert_eq!(release(&status), shown);
-        }
-    }
-
-    #[test]
     fn local_and_remote_mounts_warn_of_dropped_writes() {
         for connected in [None, Some(true)] {
             let shown =
@@ -490,8 +471,8 @@ mod tests {
         let status = serde_json::json!({
             "nodes": [node(1), node(12)],
             "sessions": [session("mount"), session("s3"), session("mount")],
-            "osds": [{"id": "osd.1", "state": "damaged", "why": holdfast_objstore_proto::sentences::OSD_FILLING}, {"id": "osd.2", "state": "damaged", "why": "rot"}],
-            "conditions": [{"code": "ReplicaStopped", "severity": "degraded", "text": "the metadata of node.12 (host h) has stopped: EIO"}],
+            "osds": [{"id": "osd.1", "state": "damaged", "remedy": "await_rebuild"}, {"id": "osd.2", "state": "damaged", "why": "rot"}],
+            "conditions": [{"code": "ReplicaStopped", "severity": "degraded", "text": "stopped", "about": {"subject": "node.12"}}],
         });
         let shown = table(&status, false).unwrap();
         for (start, word) in [("1 ", "voter"), ("12 ", "stopped"), ("osd.1", "rebuilding"), ("osd.2", "damaged"), ("clients", "2 mounts")] {
@@ -502,7 +483,7 @@ mod tests {
     #[test]
     fn a_table_names_each_osd_and_its_trouble() {
         let s = serde_json::json!({"health": "degraded", "osds": [{"id": "osd.1", "state": "lost", "path": "/d/osd.1", "why": "folder is empty"}],
-            "notes": ["two share a device"], "jobs": [{"kind": "clone", "bucket": "staging", "files": 3, "files_expected": 9}]});
+            "conditions": [{"code": "Other", "severity": "note", "text": "two share a device"}], "jobs": [{"kind": "clone", "bucket": "staging", "files": 3, "files_expected": 9}]});
         let t = table(&s, false).unwrap();
         assert!(t.contains("note       two share a device"), "{t}");
         assert!(t.contains("degraded") && t.contains("osd.1") && t.contains("folder is empty"), "{t}");

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 
 /// A process with more busy handles reports those that have moved the most.
 const FILES_MAX: usize = 4096;
-/// Ends the name of a class of an OSD's transfers. They are parts of its calls. A released `top` could not decode a layer of their own.
+/// Ends the name of a class of an OSD's transfers. They are parts of its calls.
 const TRANSFER: &str = "_transfer";
 
 /// The places where operations are timed, from the frontends down to the devices.

@@ -4,6 +4,7 @@ use super::access::Caller;
 use super::activity::{self, Activity};
 use super::methods::Process;
 use super::server;
+use super::v1::messages::SyncRequest;
 use crate::api::{self, Error, Result, rpc};
 use crate::frontends::mount::added::{Added, MountCommand};
 use crate::frontends::mount::{self, Mount};
@@ -11,12 +12,10 @@ use crate::node::buckets::{self, DescribeBucket, DescribeBuckets};
 use crate::node::call::{Need, call};
 use crate::node::keys::permissions;
 use crate::node::member::tokens;
-use crate::node::released::SyncRequest;
 use crate::node::{osds, setting, status};
 use crate::storage::cache::{self, CacheCommand};
 use crate::storage::osds::{Change, settle};
 use holdfast_meta_client::MetaError;
-use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_client::Objects;
 use holdfast_objstore_proto::cluster::{TokenId, TokenKind};
 use holdfast_objstore_proto::meta::Command;
@@ -96,12 +95,7 @@ async fn list_buckets(_: api::ListBucketsRequest, process: &Process) -> Result<a
 
 call!(api::GetBucketRequest, Process, get_bucket, |r| Need::read(&r.name).reading());
 async fn get_bucket(r: api::GetBucketRequest, process: &Process) -> Result<api::Bucket> {
-    let node = &process.cluster()?.node;
-    // Below level 4 the leader may be of a release that reports buckets only in its status.
-    if node.mode.member().is_some_and(|member| !member.node.client().level().allows(FormatLevel::V4)) {
-        return Ok(with_mount(api::Bucket::named(node.call(DescribeBuckets {}).await?.buckets, &r.name)?, process));
-    }
-    Ok(with_mount(node.call(DescribeBucket { name: r.name }).await?, process))
+    Ok(with_mount(process.cluster()?.node.call(DescribeBucket { name: r.name }).await?, process))
 }
 
 fn with_mount(bucket: api::Bucket, process: &Process) -> api::Bucket {

@@ -3,10 +3,11 @@
 pub(super) mod remote;
 
 use super::activity::Activity;
+use super::methods::NOT_A_NODE;
+use super::v1::messages::SyncRequest;
 use super::{backups, methods, socket};
 use crate::frontends::mount::{SOURCE_PREFIX, table_entry};
 use crate::node::Status;
-use crate::node::released::{self, NOT_A_NODE, SyncRequest};
 use crate::{api, unary};
 use anyhow::{Context, anyhow};
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -195,15 +196,12 @@ impl Client {
             Route::Remote(remote) => return remote.call(path, message, policy.is_repeatable).await,
             Route::Local(channel, _) => channel.clone(),
         };
-        let is_unknown = |status: &tonic::Status| status.code() == tonic::Code::Unimplemented;
-        let reply = match unary::call(channel.clone(), path, tonic::Request::new(message.clone())).await {
-            Err(status) if is_unknown(&status) => released::ask_process(channel, path, &message).await.map(Into::into),
-            reply => reply,
-        };
-        if reply.as_ref().is_err_and(is_unknown) {
-            return Err(api::Kind::Refused.because("an older release is running; restart it with this release").into());
+        match unary::call(channel, path, tonic::Request::new(message)).await {
+            Err(status) if status.code() == tonic::Code::Unimplemented => {
+                Err(api::Kind::Refused.because("an older release is running; restart it with this release").into())
+            }
+            reply => reply.map_err(said),
         }
-        reply.map_err(said)
     }
 
     pub async fn sync(&mut self, mount: String) -> anyhow::Result<()> {

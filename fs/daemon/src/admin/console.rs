@@ -17,7 +17,6 @@ use crate::api::{self, Kind, Rpc};
 use crate::node::call::Need;
 use crate::node::{Audience, Status, causes};
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_rpc::token::Token;
 use holdfast_objstore_s3::{Console, ConsoleCall};
 use hyper::StatusCode;
@@ -216,10 +215,7 @@ async fn redeem(control: &Cluster, link: &str, address: IpAddr, keys: &holdfast_
     }
     let entry = audit::Entry::begin(&Caller::Link(address), "sign in".into());
     let credential = links.issue(Grant::Credential, &control.node.root.accepted);
-    let key = match control.node.storage.layout.level.require(Feature::S3Identities) {
-        Ok(()) => timeout(KEY_TIMEOUT, keys.temporary_root_key()).await.unwrap_or_else(|_| Err("the cluster does not answer".into())),
-        Err(refusal) => Err(refusal.to_string()),
-    };
+    let key = timeout(KEY_TIMEOUT, keys.temporary_root_key()).await.unwrap_or_else(|_| Err("the cluster does not answer".into()));
     entry.end(Ok(None));
     Ok(json!({ "credential": credential, "key": key.as_ref().ok(), "key_refusal": key.as_ref().err() }))
 }

@@ -28,7 +28,7 @@ async fn promote(r: api::PromoteReplicasRequest, process: &Process) -> Result<ap
 
     for candidate in &candidates {
         if r.with_keys && keyring.copy_of(&candidate.bucket).await?.is_none() && !candidate.is_promoted {
-            let why = "that needs a sync with a token from `holdfast token create --replica --with-keys`, and format level 6";
+            let why = "that needs a sync with a token from `holdfast token create --replica --with-keys`";
             return Err(unchanged(format!("{} has no copy of the source's S3 keys; {why}", candidate.bucket).into()));
         }
     }

@@ -3,16 +3,20 @@
 use super::access::Caller;
 use super::audit;
 use super::control::{Cluster, Control};
+use super::v1::messages::SyncRequest;
 use crate::api::{self, Kind, Result};
 use crate::frontends::mount::added::MountCommand;
 use crate::node::call::{Call, Metadata, Need, On, Place, Policy};
 use crate::node::forward::Answerer;
 use crate::node::keys::{copies, root, table};
-use crate::node::released::{NOT_A_NODE, SyncRequest, UNKNOWN_REQUEST};
 use crate::node::{LocalNode, buckets, failover, member, osds, rates, replicas, s3_settings, setting, status, topology, webhooks};
 use crate::storage::cache::CacheCommand;
 use holdfast_objstore_base::BoxFuture;
 use std::sync::Arc;
+
+const UNKNOWN_REQUEST: &str = "the other node does not know this request";
+pub(super) const NOT_A_NODE: &str =
+    "a mount cannot administer the cluster; run this command on a node, or pass --cluster and the --token-file of an admin token";
 
 type EncodedReply<'a> = BoxFuture<'a, Result<Vec<u8>>>;
 type PendingReply<'a> = BoxFuture<'a, Result<Box<dyn Reply>>>;
@@ -63,9 +67,9 @@ pub static UNPUBLISHED: &[Method] = methods! {
     replicas::AttachReplica, replicas::ConfigureReplica, replicas::Demote, replicas::ForceDemotion, replicas::ServeReplica,
     failover::CheckFollowing, failover::CheckPromotions, failover::FinishPromotion, copies::GetCopiedKeys, copies::DropCopiedKeys,
     table::GetChangeableKeys, table::ReplaceStoredKey, root::FollowRootKey,
-    table::GetStoredKey, table::ListStoredKeys, table::StoreKey, table::DeleteStoredKey,
+    table::ListStoredKeys, table::StoreKey, table::DeleteStoredKey,
     status::encryption::ReportEncryption,
-    table::GetKeyRows, table::StoreKeyWithPolicy, s3_settings::IsBucketConfigured, status::encryption::ProbeDisks,
+    table::GetKeyRows, table::StoreKeyWithPolicy, s3_settings::IsBucketConfigured,
     status::sign_in::GetRulesDigest,
     super::bandwidth::MeasureBandwidth,
     super::survey::SurveyHardware, crate::node::hardware::measure::MeasureOwnDisks,

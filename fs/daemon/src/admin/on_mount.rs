@@ -2,7 +2,7 @@
 
 use super::client::Client;
 pub use crate::frontends::mount::MountView;
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, ensure};
 use holdfast_objstore_base::real::{MountLine, RealDisk, mount_over, mounts};
 use holdfast_objstore_host::{layout, silent};
 use serde_json::Value;
@@ -60,7 +60,7 @@ impl MountEntry {
     pub fn view(&self, status: &Value) -> anyhow::Result<MountView> {
         let point = self.0.at.display();
         let views: Vec<MountView> =
-            serde_json::from_value(status["mount_views"].clone()).map_err(|_| anyhow!("an older release serves {point}"))?;
+            serde_json::from_value(status["mount_views"].clone()).with_context(|| format!("the status of {point} is malformed"))?;
         let is_same =
             |view: &MountView| view.device.as_ref().map_or(Path::new(&view.point) == self.0.at, |device| *device == self.0.device);
         let mut view =

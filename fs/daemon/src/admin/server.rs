@@ -3,10 +3,9 @@
 use super::access::Caller;
 use super::control::Control;
 use super::methods::{self, Process};
-use super::socket;
+use super::{socket, v1};
 use crate::api::{self, Rpc};
 use crate::frontends::mount::table_entry;
-use crate::node::released;
 use crate::unary::{self, HttpRequest, HttpResponse};
 use futures::future::ready;
 use futures::stream::{self, StreamExt};
@@ -22,10 +21,10 @@ use tonic::transport::server::UdsConnectInfo;
 /// Answers one call of an authenticated caller.
 pub(super) async fn answer(process: Process, request: HttpRequest) -> HttpResponse {
     let (process, path) = (&process, &request.uri().path().to_owned());
-    if methods::find(path).is_err() && released::routes().all(|route| route != path) {
+    if methods::find(path).is_err() && ![v1::STATUS, v1::META].contains(&path.as_str()) {
         return unary::no_such_method();
     }
-    // The released services have one status code for all errors.
+    // The other services have one status code for all errors.
     let status = |e: api::Error| if path.starts_with(api::SERVICE_PATH) { e.into() } else { tonic::Status::failed_precondition(e.message) };
     // Imports carry policies and lifecycle rules, and a replica sends the digests of a page.
     let is_large =
@@ -35,11 +34,11 @@ pub(super) async fn answer(process: Process, request: HttpRequest) -> HttpRespon
 }
 
 async fn run(process: &Process, path: &str, message: &[u8]) -> api::Result<Vec<u8>> {
-    if let Ok(method) = methods::find(path) {
-        return method.answer(process, message.into()).await;
+    match path {
+        v1::STATUS => v1::status(process).await,
+        v1::META => Box::pin(v1::meta(process, message)).await,
+        _ => methods::find(path)?.answer(process, message.into()).await,
     }
-    let (row, message) = released::read_on_socket(path, message)?;
-    row.reply_on_socket(&methods::find(row.method)?.answer(process, message).await?)
 }
 
 /// Serves the sockets named after a canonical mount point and its device. An earlier mount may keep a name while it drains.

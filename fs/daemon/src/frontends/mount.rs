@@ -100,7 +100,7 @@ pub struct MountView {
     pub snapdir: Option<String>,
     /// The snapshot that is mounted instead of the bucket.
     pub snapshot: Option<String>,
-    /// `major:minor`, which all bind mounts of the mount share. Releases before 0.4.0 do not report it.
+    /// `major:minor`, which all bind mounts of the mount share.
     pub device: Option<String>,
 }
 

@@ -5,7 +5,6 @@ use super::call::{Leader, Need, call};
 use super::status::document::Status;
 use crate::api::{self, Kind, Result};
 use holdfast_fs_node::Background;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_client::Upkeep;
 use holdfast_objstore_proto::topology::TopologyChange;
 
@@ -31,7 +30,6 @@ async fn set(r: api::SetCompressionRequest, node: &LocalNode) -> Result<api::Out
     // Every change of the topology costs a scan of all stripes.
     let current = leading.service.topology().await?.compression;
     if current.turned(is_on) != current {
-        leading.service.format_level()?.require(Feature::Compression)?;
         super::topology::commit(node, leading.clone(), TopologyChange::Compress(is_on)).await?;
         node.storage.osds.apply_topology(leading.packs.objects.topology());
     }

@@ -12,7 +12,6 @@ use holdfast_fs_node::osds::steps;
 use holdfast_fs_node::{To, label};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::clock::Clock;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_base::units::format_duration;
 use holdfast_objstore_host::layout::{Layout, OsdPlace};
@@ -71,12 +70,11 @@ async fn clear(r: api::ClearOsdErrorsRequest, node: &LocalNode) -> Result<api::O
     cleared.await
 }
 
-/// The node that has an OSD, unless this process has it. Refuses an unknown OSD, and a cluster that lacks these commands.
+/// The node that has an OSD, unless this process has it. Refuses an unknown OSD.
 async fn other_owner(node: &LocalNode, id: OsdId) -> Result<Option<NodeId>> {
     if node.storage.store.is_some() {
         return Err("this cluster keeps its data on an S3 store and has no OSDs".into());
     }
-    node.storage.layout.level.require(Feature::DiskRecords).map_err(|e| e.to_string())?;
     if node.storage.osds.get(id).is_some() {
         return Ok(None);
     }
@@ -102,7 +100,7 @@ pub(super) fn add_status(status: &mut Status, node: &LocalNode) {
         Cluster::Single(single) => single.disks.loaded(),
         Cluster::Networked(own) => own.leader().and_then(|leader| leader.manager.disks.loaded()),
     };
-    let Some(records) = records.filter(|_| node.storage.layout.level.has(Feature::DiskRecords)) else { return };
+    let Some(records) = records else { return };
     let mut records: BTreeMap<_, _> = records.into_iter().map(|(id, record)| (id.to_string(), record)).collect();
     for osd in &mut status.osds {
         let record = records.remove(&osd.id).unwrap_or_default();

@@ -1,15 +1,14 @@
 //! Calls that one node runs for another.
 //!
 //! A request is the method's path, a newline and the message. A reply is one byte with a gRPC status code, and then the reply's
-//! message or the error's sentence. A released node refuses such a request without running it, and is then asked in its JSON.
+//! message or the error's sentence.
 
+use super::LocalNode;
 use super::member::Member;
-use super::{LocalNode, released};
 use crate::api::{Result, Rpc, malformed};
 use bytes::Bytes;
 use holdfast_fs_node::To;
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_proto::sentences;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 use tonic::{Code, Status};
@@ -27,8 +26,8 @@ impl Answerer {
     pub async fn answer(&self, node: Arc<LocalNode>, request: Bytes) -> Result<Bytes, String> {
         let run = self.run;
         let reply = self.main.spawn(async move {
-            let Ok((path, message)) = split_line(&request) else { return released::answer_node(&node, run, &request).await };
-            Ok(match run(&node, path, message).await.map_err(Status::from) {
+            let (path, message) = split_line(&request).map_err(|error| error.message)?;
+            Ok::<_, String>(match run(&node, path, message).await.map_err(Status::from) {
                 Ok(reply) => [&[Code::Ok as u8], &reply[..]].concat(),
                 Err(status) => [&[status.code() as u8], status.message().as_bytes()].concat(),
             })
@@ -37,7 +36,7 @@ impl Answerer {
     }
 }
 
-/// The first line and the rest. The request of a released node has no newline.
+/// The first line and the rest.
 pub fn split_line(bytes: &[u8]) -> Result<(&str, &[u8])> {
     let end = bytes.iter().position(|byte| *byte == b'\n').ok_or_else(|| malformed("it is incomplete"))?;
     Ok((str::from_utf8(&bytes[..end]).map_err(malformed)?, &bytes[end + 1..]))
@@ -49,12 +48,7 @@ impl Member {
     }
 
     async fn forward_encoded(&self, to: To, path: &str, message: Vec<u8>) -> Result<Bytes> {
-        let reply = match self.node.forward(to, [path.as_bytes(), b"\n", &message].concat().into()).await {
-            Err(holdfast_fs_node::Error::Refused(why)) if sentences::is_unknown_node_request(&why) => {
-                return released::ask_node(self, to, path, &message).await.map(Bytes::from);
-            }
-            reply => reply?,
-        };
+        let reply = self.node.forward(to, [path.as_bytes(), b"\n", &message].concat().into()).await?;
         match reply.first().map(|code| Code::from_i32((*code).into())).ok_or_else(|| malformed("it is empty"))? {
             Code::Ok => Ok(reply.slice(1..)),
             code => Err(Status::new(code, String::from_utf8_lossy(&reply[1..])).into()),

@@ -12,7 +12,6 @@ use holdfast_meta_client::MetaError;
 use holdfast_meta_server::image::{Export, Unreadable};
 use holdfast_meta_server::superblock;
 use holdfast_objstore_base::disk::Disk;
-use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_proto::meta::HoldChange;
 use holdfast_objstore_proto::{OsdId, StripeMeta};
@@ -316,7 +315,7 @@ async fn confirm(
         let located = located.map_err(|e| format!("nothing was confirmed: {e}"))?;
         missing = located.in_doubt + located.missing + located.unreachable;
         // The data may be on a node or an OSD that the map lacks, and those cannot return after the confirmation.
-        if missing > 0 && !force && node.mode.member().is_some() && node.storage.layout.level.allows(FormatLevel::V3) {
+        if missing > 0 && !force && node.mode.member().is_some() {
             return Err(format!(
                 "nothing was confirmed: {missing} stripes were not found. Start every surviving node, including those that joined after \
                  the backup, or pass --force. Nodes and OSDs that `holdfast status` does not list can then never return"

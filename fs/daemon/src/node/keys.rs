@@ -19,7 +19,6 @@ use crate::storage::sealing::{self, SealingKeys};
 use anyhow::{Context, ensure};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::clock::Clock;
-use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_proto::access::{AccessKey, KeyPolicy, Permissions, StoredKey};
 use holdfast_objstore_s3::{KeyRecord, KeyStore};
@@ -58,9 +57,6 @@ impl Keyring {
     }
 
     pub async fn list(&self) -> anyhow::Result<Vec<api::Key>> {
-        if !self.node.storage.layout.level.has(Feature::S3Identities) {
-            return Ok(table::list(&self.node).await?.iter().map(|key| describe(key, None)).collect());
-        }
         Ok(table::all_rows(&self.node).await?.into_iter().map(|(stored, policy)| describe(&stored.key, policy)).collect())
     }
 
@@ -73,10 +69,6 @@ impl Keyring {
     }
 
     pub async fn create(&self, name: String, permissions: Permissions) -> anyhow::Result<api::Key> {
-        ensure!(
-            self.node.storage.layout.level.allows(FormatLevel::V2),
-            "access keys need format level 2; run `holdfast admin upgrade` first"
-        );
         let pair = format::new_keys();
         let key = new_key(pair.access_key, &name, permissions)?;
         self.store(key.clone(), &pair.secret_key, None).await?;

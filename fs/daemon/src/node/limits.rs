@@ -4,11 +4,8 @@
 
 use super::LocalNode;
 use crate::settings::Shares;
-use holdfast_objstore_base::level::{Feature, FormatLevel};
 
-/// Below format level 5, reclaiming space reads every stripe record. With more stripes, that keeps writers waiting for minutes.
-const SCANNED_STRIPES_MAX: u64 = 10_000_000;
-/// From level 5, it reads them only when the list of partly overwritten stripes yields nothing. This is 1 PiB in stripes of 32 MiB.
+/// Reclaiming space reads every stripe record when the list of partly overwritten stripes yields nothing. This is 1 PiB in stripes of 32 MiB.
 const RECLAIMED_STRIPES_MAX: u64 = 34_000_000;
 /// The warning comes when less than one part of this many is free. Reclaiming starts at a twelfth.
 const FREE_PARTS: u64 = 5;
@@ -50,9 +47,8 @@ fn index_warning(shares: Shares, index_bytes: u64) -> Option<String> {
     })
 }
 
-pub(super) fn stripes_warning(level: FormatLevel, stripes: u64, free: u64, total: u64) -> Option<String> {
-    let stripes_max = if level.has(Feature::Reclamation) { RECLAIMED_STRIPES_MAX } else { SCANNED_STRIPES_MAX };
-    (stripes > stripes_max && free < total / FREE_PARTS).then(|| {
+pub(super) fn stripes_warning(stripes: u64, free: u64, total: u64) -> Option<String> {
+    (stripes > RECLAIMED_STRIPES_MAX && free < total / FREE_PARTS).then(|| {
         format!("with {stripes} stripes, writes can wait for minutes once less than 8 % of the space is free; add OSDs or delete data")
     })
 }
@@ -78,9 +74,8 @@ mod tests {
 
     #[test]
     fn only_a_large_cluster_that_is_filling_up_is_warned() {
-        for (level, limit) in [(FormatLevel::V4, 10_000_000), (FormatLevel::V5, 34_000_000)] {
-            let is_warned = |(stripes, free): (u64, u64)| stripes_warning(level, stripes, free, 100).is_some();
-            assert_eq!([(limit, 10), (limit + 1, 20), (limit + 1, 19)].map(is_warned), [false, false, true]);
-        }
+        let limit = 34_000_000;
+        let is_warned = |(stripes, free): (u64, u64)| stripes_warning(stripes, free, 100).is_some();
+        assert_eq!([(limit, 10), (limit + 1, 20), (limit + 1, 19)].map(is_warned), [false, false, true]);
     }
 }

@@ -7,7 +7,6 @@ use crate::api::{self, Kind, Result};
 use holdfast_meta_client::MetaError;
 use holdfast_meta_core::quota::owners::OwnerQuota;
 use holdfast_meta_server::Service;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Limits, OwnerLimits, QuotaOwner};
 use std::sync::Arc;
 
@@ -23,7 +22,6 @@ async fn set(
     api::SetOwnerQuotaRequest { bucket, kind, id, bytes, files }: api::SetOwnerQuotaRequest,
     service: &Arc<Service>,
 ) -> Result<api::OwnerQuotaReply> {
-    service.format_level()?.require(Feature::OwnerQuotas)?;
     let change = OwnerLimits { owner: owner(&kind, id)?, bytes, files };
 
     if service.set_owner_quotas(&name(&bucket), vec![change]).await.map_err(|e| explain(e, &bucket))? {

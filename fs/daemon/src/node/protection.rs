@@ -77,7 +77,6 @@ fn explain(bucket: &str, snapshot: Option<&str>) -> impl Fn(MetaError) -> api::E
     move |error| {
         let why = match (&error, snapshot) {
             (MetaError::NoSuchBucket, _) => format!("there is no bucket {bucket}"),
-            (MetaError::NeedsUpgrade, _) => "snapshots need format level 3; run `holdfast admin upgrade` first".into(),
             (MetaError::NoSpace, _) => "the device of the metadata is full; free some space there first".into(),
             (MetaError::Exists, Some(name)) => format!("{bucket} already has a snapshot named {name}"),
             (MetaError::NotFound, Some(name)) => format!("{bucket} has no snapshot named {name}; see `holdfast snapshot list {bucket}`"),

@@ -56,7 +56,6 @@ pub(super) fn explain(error: MetaError, bucket: &str, path: &[u8]) -> api::Error
     let path = String::from_utf8_lossy(path);
     let why = match &error {
         MetaError::NoSuchBucket => format!("there is no bucket {bucket}"),
-        MetaError::NeedsUpgrade => "quotas need format level 3; run `holdfast admin upgrade` first".into(),
         MetaError::NotFound => format!("{bucket} has no directory /{path}; --path starts at the root of the bucket"),
         MetaError::NotDir => format!("/{path} in {bucket} is not a directory; symbolic links are not followed"),
         MetaError::Invalid(why) => why.clone(),

@@ -11,7 +11,6 @@ use holdfast_meta_client::MetaError;
 use holdfast_meta_core::replication::{Goal, Traffic, copied_keys};
 use holdfast_meta_server::{ReplicaStatus, Service};
 use holdfast_objstore_base::clock::Clock;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_proto::cluster::{ClusterMap, Secret};
 use holdfast_objstore_proto::meta::{Command, DAY_NS, Shape, TimeNs};
@@ -67,7 +66,6 @@ pub(super) fn about<'a>(service: &'a Service, bucket: &'a str) -> impl Fn(MetaEr
 
 /// The source's shape, which an existing bucket must have too.
 pub(super) async fn check_source(service: &Service, bucket: &str, config: &ReplicaConfig) -> Result<Shape> {
-    service.format_level()?.require(Feature::Replication)?;
     let shape = service.source_shape(config).await.map_err(about(service, bucket))?;
     match service.bucket(&name(bucket)) {
         Ok(own) if own.shape != shape => {

@@ -8,7 +8,6 @@ use crate::api::{self, Result};
 use holdfast_meta_core::{s3_settings, snapshot};
 use holdfast_meta_server::Service;
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::access::S3Change;
 use holdfast_objstore_proto::meta::{Command, Shape};
@@ -22,7 +21,6 @@ async fn get(_: api::GetS3SettingsRequest, service: &Service) -> Result<api::S3S
 
 call!(api::SetS3SettingsRequest, Metadata, set, |r| Need::Full.setting(format!("change the S3 settings to {}", serde_json::json!(r))));
 async fn set(r: api::SetS3SettingsRequest, service: &Service) -> Result<api::S3Settings> {
-    service.format_level()?.require(Feature::S3Identities)?;
     let new_buckets = r.new_buckets.as_deref().map(shape).transpose()?.map(S3Change::NewBuckets);
     for change in new_buckets.into_iter().chain(r.disks_encrypted.map(S3Change::DisksEncrypted)) {
         service.propose(Command::S3(change)).await?;

@@ -5,7 +5,6 @@ use super::call::{Leader, Need, call, internal_call};
 use crate::api::{self, Kind, Result};
 use holdfast_meta_client::MetaError;
 use holdfast_meta_server::Service;
-use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_client::{Site, Upkeep, tolerance};
 use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::meta::{Bucket, CodeChange, Command, Reply};
@@ -14,9 +13,6 @@ use std::sync::Arc;
 async fn leading(node: &LocalNode) -> Result<Arc<holdfast_fs_node::Background>> {
     let leading = node.mode.leading()?;
     leading.service.confirm().await?;
-    if leading.service.format_level()? < FormatLevel::V3 {
-        return Err("this needs format level 3; run `holdfast admin upgrade` first".into());
-    }
     Ok(leading)
 }
 

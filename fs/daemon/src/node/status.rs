@@ -123,8 +123,7 @@ async fn for_follower(_: GetClusterStatus, node: &LocalNode) -> api::Result<Stat
 async fn from_leader(r: &LocalNode) -> Option<Status> {
     let member = r.mode.member().filter(|member| member.node.leader().is_none() && member.node.client().has_leader())?;
     let reply = tokio::time::timeout(LEADER_TIMEOUT, member.forward(To::Leader, GetClusterStatus {})).await.ok()?;
-    let status = reply.inspect_err(|e| tracing::debug!("the leader gave no status: {e}")).ok()?;
-    Some(Status { verdict: status.verdict.completed(), ..status })
+    reply.inspect_err(|e| tracing::debug!("the leader gave no status: {e}")).ok()
 }
 
 /// The cluster as this process sees it. Only a single process or the leader knows the state of background work.
@@ -217,8 +216,7 @@ fn add_space(status: &mut Status, r: &LocalNode, meta: &MetaStatus, leading: Opt
         space.usable_used = space.usable_used.max(stored / code.n() as u64 * u64::from(code.k));
         space.usable_total = space.usable_total.max(space.usable_used);
     }
-    let outgrown =
-        limits::stripes_warning(r.storage.layout.level.get(), meta.stats.stripes, status.space.usable_free, status.space.usable_total);
+    let outgrown = limits::stripes_warning(meta.stats.stripes, status.space.usable_free, status.space.usable_total);
     status
         .verdict
         .add("", warnings.into_iter().chain(r.mode.member().and_then(fullness::of_metadata)).chain(outgrown.map(Condition::LimitOutgrown)));
@@ -227,7 +225,6 @@ fn add_space(status: &mut Status, r: &LocalNode, meta: &MetaStatus, leading: Opt
 /// Adds `reasons` and the warnings about this process, on a node with the name of its host.
 fn add_own_conditions(status: &mut Status, r: &LocalNode, meta: &MetaStatus, reasons: Vec<Condition>) {
     let mut own = [reasons, r.osds.stale()].concat();
-    own.extend(super::topology::unused_zone(r));
     own.extend(crate::storage::service_record::conditions());
     // These stay after the shards have been repaired.
     for osd in r.storage.osds.list().into_iter().filter(|osd| osd.failure().is_none() && !osd.rebuilding()) {

@@ -7,7 +7,6 @@ use super::osds::osd_id;
 use super::status::document::{Osd, Status};
 use crate::api::{self, Kind, Result};
 use holdfast_fs_node::{Background, Condition, To};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_client::{Cluster, Upkeep};
 use holdfast_objstore_proto::cluster::NodeId;
 use holdfast_objstore_proto::meta::Bucket;
@@ -33,7 +32,6 @@ pub(super) fn class(text: &str, none: &str) -> Result<Option<DeviceClass>> {
 async fn leading(node: &LocalNode) -> Result<Arc<Background>> {
     let leading = node.mode.leading()?;
     leading.service.confirm().await?;
-    leading.service.format_level()?.require(Feature::Topology)?;
     Ok(leading)
 }
 
@@ -127,7 +125,6 @@ call!(api::SetBucketFastClassRequest, Leader, set_bucket_fast_class, |r| {
 });
 async fn set_bucket_fast_class(r: api::SetBucketFastClassRequest, node: &LocalNode) -> Result<api::Outcome> {
     let (leading, name, fast) = (leading_with_osds(node).await?, r.name, fast_class(&r.device_class)?);
-    leading.service.format_level()?.require(Feature::FastClasses)?;
     let bucket = find_bucket(&leading, &name)?;
 
     if let Some(why) = fast.and_then(|fast| flash_obstacle(&leading.packs.objects, bucket.id, bucket.code, fast)) {
@@ -181,25 +178,17 @@ async fn set_zone(r: SetZone, node: &LocalNode) -> Result<api::Done> {
     Ok(api::Done {})
 }
 
-/// Returns once the cluster has the `--zone` of this node. Below format level 5 it waits for the upgrade.
+/// Returns once the cluster has the `--zone` of this node.
 pub(crate) async fn announce_zone(member: &Member) {
     let Some(zone) = &member.zone else { return };
     loop {
-        if member.node.client().level().has(Feature::Topology) {
-            let request = SetZone { node: member.node.id(), zone: Some(zone.clone()).filter(|zone| zone != NO_ZONE) };
-            match member.forward(To::Leader, request).await {
-                Ok(_) => return,
-                Err(error) => tracing::debug!("the zone is not stored yet: {error}"),
-            }
+        let request = SetZone { node: member.node.id(), zone: Some(zone.clone()).filter(|zone| zone != NO_ZONE) };
+        match member.forward(To::Leader, request).await {
+            Ok(_) => return,
+            Err(error) => tracing::debug!("the zone is not stored yet: {error}"),
         }
         tokio::time::sleep(ZONE_RETRY).await;
     }
-}
-
-/// A warning about the asked node.
-pub(super) fn unused_zone(node: &LocalNode) -> Option<Condition> {
-    let member = node.mode.member().filter(|member| !member.node.client().level().has(Feature::Topology))?;
-    member.zone.clone().map(Condition::ZoneNeedsUpgrade)
 }
 
 pub(super) fn add_status(status: &mut Status, node: &LocalNode, leading: Option<&Background>) {
@@ -210,12 +199,9 @@ pub(super) fn add_status(status: &mut Status, node: &LocalNode, leading: Option<
             shown.zone = map.nodes.get(&shown.entry.id).and_then(|entry| topology.zones.get(&entry.host_id)).cloned();
         }
     }
-    // A node of an earlier release does not report its kind of disk.
-    if node.storage.layout.level.has(Feature::Topology) {
-        for shown in &mut status.osds {
-            let id = shown.id.trim_start_matches("osd.").parse().ok().and_then(|id| osd_id(id).ok());
-            shown.device_class = id.and_then(|id| objects.osd_class(id)).map(|class| class.to_string());
-        }
+    for shown in &mut status.osds {
+        let id = shown.id.trim_start_matches("osd.").parse().ok().and_then(|id| osd_id(id).ok());
+        shown.device_class = id.and_then(|id| objects.osd_class(id)).map(|class| class.to_string());
     }
     let classes = BTreeSet::from_iter(status.osds.iter().filter_map(|osd| osd.device_class.as_deref()));
     if classes.len() > 1 {

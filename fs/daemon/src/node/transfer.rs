@@ -15,7 +15,6 @@ use holdfast_meta_client::ids::IdPool;
 use holdfast_meta_client::{Meta, MetaError, MetaService, NoEvents};
 use holdfast_meta_core::{events, read, s3_settings};
 use holdfast_meta_server::Service;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::events::{EventChange, Rule};
 use holdfast_objstore_proto::meta::{self, Bucket, Command, Limits, OWNER_QUOTAS_MAX, OwnerLimits, QuotaOwner, Shape};
@@ -31,10 +30,7 @@ async fn export(r: api::GetBucketSettingsRequest, service: &Service) -> Result<a
 
 fn describe(service: &Service, bucket: &Bucket) -> Result<BucketEntry> {
     let (attributes, protection) = service.read(|kv| Ok((read::xattrs(kv, bucket.root)?, read::protection(kv, bucket.id)?)))?;
-    let quotas = match service.quotas(Some(&bucket.name), usize::MAX) {
-        Err(MetaError::NeedsUpgrade) => Vec::new(),
-        found => found?,
-    };
+    let quotas = service.quotas(Some(&bucket.name), usize::MAX)?;
 
     let owner_entry = |(owner, Limits { bytes, files }): (QuotaOwner, Limits)| OwnerQuotaEntry {
         kind: owner.kind().into(),
@@ -74,7 +70,6 @@ call!(api::ImportBucketRequest, Leader, import, |r| {
     Need::Full.setting(format!("{} the settings of the bucket {:?}", if r.dry_run { "check" } else { "import" }, format!("{bucket:.64}")))
 });
 async fn import(r: api::ImportBucketRequest, node: &LocalNode) -> Result<api::ImportBucketReply> {
-    node.storage.layout.level.require(Feature::S3Identities)?;
     let entry: BucketEntry = serde_json::from_str(&r.json).map_err(api::malformed)?;
     check_name(&entry.name)?;
     let code = code_for(node, entry.code.as_deref()).await;
@@ -107,11 +102,7 @@ async fn code_for(node: &LocalNode, wanted: Option<&str>) -> Result<Code> {
 /// The steps, and notes on what stays different. Only a new bucket needs the `code`.
 fn plan(service: &Service, entry: &BucketEntry, code: Result<Code>, new_webhooks: &[String]) -> Result<(Vec<Step>, Vec<String>)> {
     let (mut steps, mut notes) = (Vec::new(), Vec::new());
-    let needs_flat = entry.s3.need_versions() && !service.format_level()?.has(Feature::TreeHistory);
-    let wanted = entry.shape.as_deref().map(buckets::shape).transpose()?.or(needs_flat.then_some(Shape::Flat));
-    if needs_flat && wanted == Some(Shape::Tree) {
-        return Err(Kind::Invalid.because("versioning and object lock need a flat bucket until `holdfast admin upgrade`"));
-    }
+    let wanted = entry.shape.as_deref().map(buckets::shape).transpose()?;
 
     let (shape, current) = match service.bucket(&name(&entry.name)) {
         Ok(bucket) => (bucket.shape, describe(service, &bucket)?),
@@ -148,7 +139,6 @@ fn plan(service: &Service, entry: &BucketEntry, code: Result<Code>, new_webhooks
         steps.extend(notifications::plan(service, &entry.name, xml, new_webhooks, &mut notes)?.map(Step::Notifications));
     }
     if let Some(seconds) = entry.keep_events_seconds.filter(|seconds| Some(*seconds) != current.keep_events_seconds) {
-        service.format_level()?.require(Feature::Events)?;
         steps.push(Step::KeepEvents { seconds });
     }
     Ok((steps, notes))
@@ -167,7 +157,6 @@ fn plan_owner_quotas(service: &Service, entry: &BucketEntry, current: &BucketEnt
         return Ok(None);
     }
 
-    service.format_level()?.require(Feature::OwnerQuotas)?;
     if limits.values().filter(|limits| limits.is_set()).count() > OWNER_QUOTAS_MAX as usize {
         return Err(Kind::Invalid.because(format!("a bucket has at most {OWNER_QUOTAS_MAX} quotas of users and groups")));
     }

@@ -5,10 +5,9 @@ use super::{Status, buckets};
 use crate::api::{self, Kind, Result};
 use holdfast_fs_node::Condition;
 use holdfast_meta_client::{MetaService, NoEvents};
-use holdfast_meta_core::{finished, read, replication};
+use holdfast_meta_core::{finished, read};
 use holdfast_meta_server::{HistoryQuery, Service};
 use holdfast_objstore_base::clock::Clock;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_proto::meta::{
     Bucket, Command, Fate, HistoryCursor, HistoryPage, Name, ProtectionChange, RestoreTarget, SetXattr, Shape, TimeNs, VersionId,
@@ -32,9 +31,6 @@ call!(api::KeepVersionsRequest, Metadata, keep, |r| Need::change(&r.bucket).sett
 }));
 async fn keep(r: api::KeepVersionsRequest, service: &Arc<Service>) -> Result<api::KeepVersionsReply> {
     let bucket = bucket(service, &r.bucket)?;
-    if bucket.shape == Shape::Tree {
-        service.format_level()?.require(Feature::TreeHistory)?;
-    }
 
     let protection = service.read(|kv| read::protection(kv, bucket.id))??;
     let was_off = protection.versioning == Versioning::Off;
@@ -78,9 +74,6 @@ async fn keep(r: api::KeepVersionsRequest, service: &Arc<Service>) -> Result<api
     let sooner =
         service.read(|kv| read::noncurrent_rules(kv, bucket.id))?.into_iter().filter(|(_, days)| *days < r.days.unwrap_or(u32::MAX));
     reply.warnings.extend(sooner.map(|(rule, days)| format!("the lifecycle rule {rule:?} removes versions after {days} days")));
-    if was_off && bucket.shape == Shape::Tree && !service.read(|kv| replication::newest_points(kv, bucket.id, 1))?.is_empty() {
-        reply.warnings.push("a replica of this bucket stops until its cluster has format level 6".into());
-    }
     Ok(reply)
 }
 
@@ -171,7 +164,7 @@ async fn restore(r: api::RestoreVersionsRequest, target: RestoreTarget, service:
     let (mut entries, next) =
         service.restore_history(&query, VersionRestore { target, overwrites: r.overwrite, is_dry_run: r.dry_run }).await?;
     if !r.all_outcomes {
-        // Release 0.5.0 counts every outcome that it does not know as restored.
+        // Such a caller knows only the outcomes that remain here.
         entries.retain(|entry| !matches!(entry.fate, Some(Fate::Withheld | Fate::Kept)));
         entries.iter_mut().filter(|entry| entry.fate == Some(Fate::Skipped)).for_each(|entry| entry.fate = Some(Fate::Blocked));
     }

@@ -28,7 +28,7 @@ pub struct SealingKeys {
     pub exposed_root: Option<String>,
 }
 
-/// Releases before format level 8 read only the first form.
+/// Keys that were never rotated keep the first form.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum Stored {

@@ -1,6 +1,6 @@
 //! Finding other nodes after their addresses have changed, when no leader can put the new ones into the map.
 //!
-//! A node announces its address with an ordinary heartbeat, which an older release ignores unless it leads. The receiver uses the
+//! A node announces its address with an ordinary heartbeat. The receiver uses the
 //! address only while it has no leader and the sender's known address does not answer. So a second process with a running node's
 //! identity cannot draw others away from that node.
 

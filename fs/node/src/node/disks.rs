@@ -2,7 +2,6 @@
 
 use super::Node;
 use holdfast_meta_manager::{Request, Result};
-use holdfast_objstore_base::level::Feature;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -21,7 +20,7 @@ impl Node {
         let mut sent = None;
         let mut sent_at = Instant::now();
         loop {
-            let current = Some((self.client.link.leader.get().term, self.client.level().get(), self.machine.disk_reports()));
+            let current = Some((self.client.link.leader.get().term, self.machine.disk_reports()));
             if (current != sent || sent_at.elapsed() >= REPEAT_EVERY) && self.is_ready() && self.report_disks(false).await.is_ok() {
                 sent = current;
                 sent_at = Instant::now();
@@ -33,7 +32,7 @@ impl Node {
     async fn report_disks(&self, store: bool) -> Result<()> {
         let _in_order = self.reporting_disks.lock().await;
         let reports = self.machine.disk_reports();
-        if reports.is_empty() || !self.client.level().has(Feature::DiskRecords) {
+        if reports.is_empty() {
             return Ok(());
         }
         self.ask(Request::ReportDisks { reports, store }).await.map(drop)

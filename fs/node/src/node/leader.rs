@@ -10,7 +10,6 @@ use crate::{Background, BackgroundDeps, Guard, Store, WorkerStatus};
 use holdfast_meta_manager::{self as manager, Error, MISSED_ROTATION, Manager, MapStore, Result, Sealed};
 use holdfast_meta_server::{Replica, Service};
 use holdfast_objstore_base::exec;
-use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_client::remote::{RemoteCluster, Role};
 use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, Secret, Term};
 use holdfast_objstore_proto::topology::TopologyChange;
@@ -167,11 +166,11 @@ impl Node {
             (self.client_deps.clock.clone(), self.machine.unconfirmed(), osds.clone(), self.machine.clone());
         if replica.is_unconfirmed_in_state().map_err(|e| Error::Unavailable(e.to_string()))? {
             unconfirmed.store(true, Ordering::Release);
-        } else if unconfirmed.load(Ordering::Acquire) && replica.log().external().is_some() && service.format_level()? >= FormatLevel::V3 {
+        } else if unconfirmed.load(Ordering::Acquire) && replica.log().external().is_some() {
             // On etcd any metadata node can lead next, and it must keep the unreferenced data too.
             replica.replicate_unconfirmed(service).await.map_err(|e| Error::Unavailable(e.to_string()))?;
         }
-        let defers_skip = unconfirmed.load(Ordering::Acquire) && service.format_level()? >= FormatLevel::V3;
+        let defers_skip = unconfirmed.load(Ordering::Acquire);
 
         let examine = |stored: &Secret| self.examine_authority(stored);
         let maps =

@@ -6,7 +6,7 @@
 use super::{Leader, Node};
 use crate::wire::{Call, Reply};
 use futures::future::join_all;
-use holdfast_meta_manager::{Answer, Error, Request, Result, label};
+use holdfast_meta_manager::{Answer, Request, Result, label};
 use holdfast_objstore_base::disk::DiskError;
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::cluster::{NodeId, NodeState};
@@ -33,7 +33,7 @@ impl Node {
         let others =
             map.nodes.iter().filter(|(id, entry)| **id != node && entry.state == NodeState::Up && (entry.roles.meta || entry.roles.osd));
         let others: Vec<NodeId> = others.map(|(id, _)| *id).collect();
-        let probes: Vec<_> = others.iter().map(|id| self.probe_node(leader, *id)).collect();
+        let probes: Vec<_> = others.iter().map(|id| self.probe_node(*id)).collect();
         let faults = join_all(probes).await;
         // The manager waits for new heartbeats, so it knows of every disk that the probes have skipped as failed.
         let mut answer = leader.manager.handle(from, check).await?;
@@ -49,14 +49,9 @@ impl Node {
         Ok(answer)
     }
 
-    async fn probe_node(&self, leader: &Leader, id: NodeId) -> Vec<String> {
+    async fn probe_node(&self, id: NodeId) -> Vec<String> {
         match self.call_node(id, Call::ProbeDisks, CALL_TIMEOUT).await {
             Ok(Reply::Manager(Answer::Obstacles(faults))) => faults,
-            // An older release cannot probe, but it can read a shard.
-            Err(Error::Refused(_)) => {
-                let reads: Vec<_> = self.client.map().osds_of(id).into_iter().map(|osd| read_from(leader, osd)).collect();
-                join_all(reads).await.into_iter().flatten().collect()
-            }
             _ => vec!["its disks could not be checked".into()],
         }
     }
@@ -84,9 +79,4 @@ pub(crate) async fn fault_of(subject: String, probe: impl Future<Output = Option
         Ok(error) => error.map(|error| format!("the disk of {subject} fails its check: {error}")),
         Err(_) => Some(format!("the disk of {subject} does not answer")),
     }
-}
-
-async fn read_from(leader: &Leader, osd: OsdId) -> Option<String> {
-    let fails = timeout(PROBE_TIMEOUT, leader.background.packs.objects.fails_reads(osd)).await.unwrap_or(true);
-    fails.then(|| format!("the disk of {osd} delivers no shard"))
 }

@@ -4,7 +4,6 @@ use super::{Leader, Node};
 use crate::link::Link;
 use crate::wire::{Call, Reply};
 use holdfast_meta_manager::{Answer, Error, NewScopedToken, Request, Result};
-use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_base::{BoxFuture, exec};
 use holdfast_objstore_client::remote::ScopeSource;
 use holdfast_objstore_proto::cluster::TokenId;
@@ -64,12 +63,6 @@ impl Node {
                 "mounts reach the S3 store with their own credentials, so a token cannot be limited to buckets, to reading or in time";
             return Err(Error::Refused(why.into()));
         }
-        // The leader's reply brings the level up to date.
-        self.report().await?;
-        if !self.client.level().allows(FormatLevel::V3) {
-            let why = "--bucket, --read-only and --expires need format level 3, because older nodes cannot enforce them; run `holdfast admin upgrade`";
-            return Err(Error::Refused(why.into()));
-        }
         self.ask_for_token(Request::CreateScopedToken(token)).await
     }
 
@@ -77,13 +70,6 @@ impl Node {
     pub async fn create_root_squash_token(&self, token: NewScopedToken) -> Result<TokenId> {
         if self.client.objects().external().is_some() {
             let why = "--root-squash makes a scoped token, and a cluster with an S3 store has none; mount with -o ro where users have sudo";
-            return Err(Error::Refused(why.into()));
-        }
-
-        // The leader's reply brings the level up to date.
-        self.report().await?;
-        if !self.client.level().has(Feature::RootSquash) {
-            let why = "--root-squash needs format level 9, because older mounts cannot enforce it; run `holdfast admin upgrade`";
             return Err(Error::Refused(why.into()));
         }
 

@@ -10,7 +10,7 @@ use super::Node;
 use super::admin::{SCAN_TIMEOUT, unexpected};
 use crate::wire::{Call, Reply, StopClaim};
 use futures::future::join_all;
-use holdfast_meta_manager::{Answer, Error, Request, Result, label};
+use holdfast_meta_manager::{Answer, Request, Result, label};
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, NodeState};
 use parking_lot::Mutex;
@@ -122,8 +122,6 @@ impl Node {
     async fn claim_of(&self, id: NodeId) -> (NodeId, Option<StopClaim>) {
         let claim = match self.call_node(id, Call::StopClaim, CLAIM_TIMEOUT).await {
             Ok(Reply::StopClaim(claim)) => Some(claim),
-            // An older release refuses this call and answers others. It cannot hold the permission.
-            Err(Error::Refused(_)) => self.call_node(id, Call::Probe, CLAIM_TIMEOUT).await.ok().map(|_| StopClaim::None),
             _ => None,
         };
         (id, claim)

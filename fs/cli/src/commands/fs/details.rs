@@ -24,8 +24,7 @@ pub async fn describe(client: &mut Client, bucket: &str) -> anyhow::Result<Strin
         ("schedules", schedules.join(", ")),
     ];
     let line = |(name, value): (&str, String)| format!("{name:<11}{}\n", if value.is_empty() { "none".into() } else { printable(&value) });
-    // An older release lacks this call.
-    let keep_s = client.call(api::ListNotificationRulesRequest { bucket: bucket.into() }).await.ok().and_then(|reply| reply.keep_s);
+    let keep_s = client.call(api::ListNotificationRulesRequest { bucket: bucket.into() }).await?.keep_s;
     let events = keep_s.map(|seconds| ("events", format!("kept for {}", in_words(Duration::from_secs(seconds)))));
     Ok(format!("\n{}", lines.into_iter().chain(events).map(line).collect::<String>()))
 }

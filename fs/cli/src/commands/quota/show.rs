@@ -17,7 +17,7 @@ const VALUE_BYTES_MAX: usize = 64 << 10;
 pub fn run(path: &Path, json: bool) -> anyhow::Result<()> {
     let value = match read(path) {
         Err(error) if matches!(error.raw_os_error(), Some(libc::EOPNOTSUPP | libc::ENODATA)) => {
-            bail!("{} is not on a Holdfast mount that shows quotas; that needs a tree, and release 0.7.0 or later", path.display())
+            bail!("{} is not on a Holdfast mount that shows quotas; that needs a tree", path.display())
         }
         value => value.with_context(|| format!("cannot read the quotas at {}", path.display()))?,
     };

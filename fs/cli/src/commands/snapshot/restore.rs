@@ -6,7 +6,6 @@ use crate::args::snapshot::OfBucket;
 use crate::table::{escaped, print_json, printable};
 use anyhow::ensure;
 use holdfast_fs_daemon::api;
-use holdfast_objstore_proto::sentences;
 
 /// The changes that a question lists. A dry run lists all that the leader sends.
 const ASKED_CHANGES_MAX: usize = 20;
@@ -22,9 +21,6 @@ pub async fn run(of: &OfBucket, name: String, path: Vec<u8>, removal: Removal, j
         Ok(plan) if removal.dry_run => Ok(describe(&plan, usize::MAX)),
         Ok(plan) if plan.replaced == 0 && plan.removed == 0 => Ok(Vec::new()),
         Ok(plan) => Ok(describe(&plan, ASKED_CHANGES_MAX)),
-        Err(error) if !removal.dry_run && sentences::is_unknown_json_request(&format!("{error:#}")) => {
-            Ok(vec!["the leader's release cannot list the changes; files that the snapshot lacks will be removed".into()])
-        }
         Err(error) => Err(error),
     };
     let what = if path.is_empty() { "all".into() } else { escaped(&path) };

@@ -24,7 +24,7 @@ pub struct Contended {
 impl Contended {
     pub const HEAD: [&str; 3] = ["HELD BY", "BUCKET", "CONTENDED"];
 
-    /// Empty if the leader is of an earlier release.
+    /// Empty if the leader does not answer.
     pub async fn rows(&mut self, process: &mut Client) -> Vec<Vec<String>> {
         let listed = list(process, Vec::new()).await;
         let (unknown, began) = (self.unknown(&listed), Instant::now());

@@ -6,15 +6,9 @@ use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::admin::webhooks::check_change;
 use holdfast_fs_daemon::api;
 use holdfast_fs_daemon::node::transfer::file::{SettingsFile, WebhookEntry};
-use holdfast_objstore_base::level::Feature;
 
 pub async fn export(client: &mut Client, with_secrets: bool) -> anyhow::Result<Vec<WebhookEntry>> {
-    let listed = match client.call(api::ListWebhooksRequest {}).await {
-        Ok(reply) => reply.webhooks,
-        // A release without webhooks does not know the call.
-        Err(_) if client.status().await?["format_level"].as_u64() < Some(Feature::Events.level().0.into()) => Vec::new(),
-        Err(error) => return Err(error),
-    };
+    let listed = client.call(api::ListWebhooksRequest {}).await?.webhooks;
     if !with_secrets || listed.is_empty() {
         let entry = |api::Webhook { name, buckets, health, .. }| WebhookEntry { name, buckets, health, ..WebhookEntry::default() };
         return Ok(listed.into_iter().map(entry).collect());

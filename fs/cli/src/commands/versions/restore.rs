@@ -89,7 +89,7 @@ pub async fn run(args: Restore) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Asks if the latest deletion is not the only one. A cluster of an earlier release cannot tell.
+/// Asks if the latest deletion is not the only one.
 async fn ask(source: &mut Source) -> anyhow::Result<RestoreTarget> {
     let how = VersionRestore { target: RestoreTarget::Last, overwrites: false, is_dry_run: true };
     let mut counts = Counts::default();

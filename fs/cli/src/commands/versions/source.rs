@@ -112,7 +112,7 @@ impl Channel {
 
         let place = bucket_path::nearest_directory(path)?;
         let channel = Self { directory: CString::new(place.directory.as_os_str().as_bytes()).ok()?, place, token: 0, left: None };
-        // A mount of an earlier release knows no such attribute.
+        // Only a Holdfast mount of a tree knows this attribute.
         channel.get("next").is_err_and(|error| error.raw_os_error() == Some(libc::ESTALE)).then_some(channel)
     }
 

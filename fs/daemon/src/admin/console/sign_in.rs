@@ -22,7 +22,6 @@ use crate::sign_in::code_flow::Account;
 use crate::sign_in::{Admin, Claims, Loaded, Role};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_s3::{ConsoleCall, KeyStore, Keys, SignInRefusal, SignedIn, Standing};
 use serde_json::{Value, json};
 use std::net::IpAddr;
@@ -50,7 +49,6 @@ pub(super) async fn answer(control: &Cluster, call: ConsoleCall) -> Result<Value
         return Ok(json!({ "provider": provider.map(|(name, provider)| json!({ "name": name, "url": provider.settings.console_url })) }));
     }
     let (name, provider) = provider.ok_or_else(|| Kind::NotFound.because("no provider of this gateway has console-url"))?;
-    control.node.storage.layout.level.require(Feature::SignIn).map_err(|why| Kind::Refused.because(why.to_string()))?;
     let body = call.body.await.map_err(|why| Kind::Invalid.because(why))?;
     if call.method == "BeginSignIn" {
         return Ok(json!({ "url": provider.begin(serde_json::from_slice(&body).map_err(malformed)?).await? }));

@@ -7,15 +7,14 @@ use crate::admin::control::Cluster;
 use crate::node::status::clocks::now_ms;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_s3::KeyStore;
 
 pub(super) const PREFIX: &str = "holdfast-tab-";
 const FIRST_LINE: &str = "holdfast-tab-1";
 
-/// `None` while a gateway of an earlier release could receive it. A credential is never renewed.
+/// A credential is never renewed.
 pub(super) async fn seal(control: &Cluster, token: &str) -> Option<String> {
-    if token.starts_with(PREFIX) || !control.node.storage.layout.level.has(Feature::SignIn) {
+    if token.starts_with(PREFIX) {
         return None;
     }
     let expires_ms = now_ms() + SESSION.as_millis() as i64;

@@ -10,7 +10,6 @@ use crate::admin::methods::Process;
 use crate::api::{self, Kind, Result};
 use crate::node::call::{Need, call};
 use crate::node::webhooks::{GetWebhook, StoreWebhook, check_name};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::real::random_bytes;
 use holdfast_objstore_proto::cluster::Secret;
 use holdfast_objstore_proto::events::WebhookChange;
@@ -20,7 +19,7 @@ call!(api::CreateWebhookRequest, Process, create, |r| Need::Full.changing(format
 async fn create(mut r: api::CreateWebhookRequest, process: &Process) -> Result<api::CreateWebhookReply> {
     let generated = r.secret.is_none().then(|| new_secret(r.standard_secret));
     r.secret = r.secret.or(generated.clone());
-    let cluster = upgraded(process)?;
+    let cluster = process.cluster()?;
     cluster.node.call(StoreWebhook { is_new: true, ..seal(cluster, as_change(r)).await? }).await?;
     Ok(api::CreateWebhookReply { secret: generated })
 }
@@ -52,7 +51,7 @@ async fn reveal(_: api::RevealWebhooksRequest, process: &Process) -> Result<api:
 
 call!(api::SetWebhookRequest, Process, set, |r| Need::Full.setting(format!("change {}", check_change(r)?)));
 async fn set(r: api::SetWebhookRequest, process: &Process) -> Result<api::Done> {
-    let cluster = upgraded(process)?;
+    let cluster = process.cluster()?;
     cluster.node.call(seal(cluster, r).await?).await?;
     Ok(api::Done {})
 }
@@ -62,19 +61,13 @@ call!(api::TestWebhookRequest, Process, test, |r| {
     Need::Full.setting(format!("test the webhook {:?}", r.name))
 });
 async fn test(r: api::TestWebhookRequest, process: &Process) -> Result<api::Outcome> {
-    let cluster = upgraded(process)?;
+    let cluster = process.cluster()?;
     let webhook = cluster.node.call(GetWebhook { name: r.name }).await?;
     let sender = health::Sender::of(cluster);
     match Poster::new(cluster).post_new(&webhook.endpoint, sender.test_message()).await {
         Ok(()) => Ok(api::Outcome { message: format!("{} acknowledged a test message from {}", webhook.origin, sender.host) }),
         Err(error) => Err(format!("the test message from {} to {} failed: {}", sender.host, webhook.origin, error.reason).into()),
     }
-}
-
-fn upgraded(process: &Process) -> Result<&Cluster> {
-    let cluster = process.cluster()?;
-    cluster.node.storage.layout.level.require(Feature::Events)?;
-    Ok(cluster)
 }
 
 fn as_change(request: api::CreateWebhookRequest) -> api::SetWebhookRequest {
@@ -151,7 +144,6 @@ async fn new_address(cluster: &Cluster, r: &api::SetWebhookRequest) -> Result<Ad
     }
 
     if address.bearer_token.is_some() {
-        cluster.node.storage.layout.level.require(Feature::BearerTokens)?;
         let has_user = Url::parse(&address.url).is_ok_and(|url| url.authorization.is_some());
         api::require(!has_user, "a webhook has a bearer token or USER:PASSWORD@ in its URL, but not both")?;
     }

@@ -1,6 +1,6 @@
 //! The forms of a webhook's signing secret, and the place of its bearer token.
 //!
-//! What is sealed is the HMAC key itself. A secret that an earlier release has stored therefore signs as before, whatever its text.
+//! What is sealed is the HMAC key itself. A stored secret therefore signs the same, whatever its text.
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
@@ -25,7 +25,7 @@ pub fn secret_text(key: &[u8]) -> String {
     }
 }
 
-/// The text that is sealed as a webhook's URL. From format level 7, a second line may have a bearer token.
+/// The text that is sealed as a webhook's URL. A second line may have a bearer token.
 #[derive(Default)]
 pub(super) struct Address {
     pub url: String,

@@ -10,7 +10,6 @@ use holdfast_fs_node::Client;
 use holdfast_fs_vfs::ledger::{self, Memory, Record};
 use holdfast_fs_vfs::{Legacy, Vfs};
 use holdfast_meta_client::NoEvents;
-use holdfast_objstore_base::level::FormatLevel;
 use serde::{Deserialize, Serialize};
 use std::convert::Infallible;
 use std::mem::ManuallyDrop;
@@ -216,8 +215,6 @@ pub(crate) async fn seal(mounts: Vec<Mount>, backend: &Backend) -> anyhow::Resul
     if let Some(mount) = mounts.iter().find(|mount| mount.pauser.is_none() && mount.vfs.is_mounted()) {
         bail!("{} has binding=fuser, which cannot hand a mount over", mount.point.display());
     }
-    let can_take_over = mounts.is_empty() || backend.cluster.as_ref().is_none_or(|cluster| cluster.level().allows(FormatLevel::V4));
-    ensure!(can_take_over, "the cluster's format level cannot pass on locks; run `holdfast admin upgrade` on a node");
     let supervisor = backend.supervisor.clone().context("there is no supervisor")?;
     let sealed = async move {
         let rested = timeout(REST_MAX, come_to_rest(&mounts)).await;

@@ -5,7 +5,6 @@ use crate::api::{self, Kind};
 use crate::storage::format;
 use anyhow::bail;
 use holdfast_objstore_base::clock::Clock;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_proto::access::{KeyPolicy, KeyRows};
 use holdfast_objstore_proto::cluster::Secret;
@@ -15,7 +14,6 @@ const ATTEMPTS_MAX: usize = 8;
 
 impl Keyring {
     pub async fn set(&self, request: api::SetKeyRequest) -> anyhow::Result<api::Key> {
-        self.node.storage.layout.level.require(Feature::KeyChanges)?;
         let id = self.named(request.key.trim()).await?.id;
         let secret_key = request.new_secret.then(|| format::new_keys().secret_key);
         for _ in 0..ATTEMPTS_MAX {

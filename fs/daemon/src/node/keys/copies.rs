@@ -16,7 +16,6 @@ use anyhow::{Context, ensure};
 use holdfast_meta_core::replication::copied_keys;
 use holdfast_meta_server::Service;
 use holdfast_objstore_base::clock::Clock;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_proto::access::{CopiedKeys, S3Change};
 use holdfast_objstore_proto::cluster::Secret;
@@ -135,7 +134,6 @@ async fn read(r: GetCopiedKeys, service: &Service) -> Result<Option<CopiedKeys>>
 
 internal_call!(DropCopiedKeys { bucket: String } => postcard (), Metadata, discard);
 async fn discard(r: DropCopiedKeys, service: &Service) -> Result<()> {
-    service.format_level()?.require(Feature::KeyChanges)?;
     let bucket = service.bucket(&name(&r.bucket))?.id;
     Ok(service.propose(Command::S3(S3Change::CopyKeys(bucket, None))).await.map(drop)?)
 }

@@ -3,7 +3,6 @@
 use super::{Keyring, describe, new_key, table};
 use crate::api::{self, Kind};
 use crate::storage::format;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_host::credentials::{self, ACCESS_KEY_BYTES_MIN, Credentials, SECRET_KEY_BYTES_MIN};
 use holdfast_objstore_proto::access::{KeyPolicy, Permissions};
 use holdfast_objstore_s3::{identity, is_temporary_id};
@@ -16,8 +15,6 @@ pub(super) fn is_valid_id(id: &str) -> bool {
 
 impl Keyring {
     pub async fn import(&self, request: api::ImportKeyRequest, mut permissions: Permissions) -> anyhow::Result<api::ImportKeyReply> {
-        // Gateways of earlier releases accept only ids of the generated length.
-        self.node.storage.layout.level.require(Feature::S3Identities)?;
         let api::ImportKeyRequest { settings, access_key, secret_key, policy, dry_run } = request;
         let policy = policy.map(KeyPolicy::try_from).transpose()?;
         if policy.is_some() {

@@ -6,7 +6,6 @@ use crate::node::call::{Call, Metadata, internal_call};
 use holdfast_meta_client::MetaError;
 use holdfast_meta_core::{KvRead, StateError, access_key, access_keys, key_policy, key_rows};
 use holdfast_meta_server::Service;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::access::{AccessKey, KeyPolicy, KeyRows, S3Change, StoredKey};
 use holdfast_objstore_proto::cluster::Secret;
 use holdfast_objstore_proto::meta::Command;
@@ -35,14 +34,7 @@ pub(super) async fn get(r: &LocalNode, id: &str) -> anyhow::Result<Option<Row>> 
 
 /// Leaves out the keys that do not exist.
 async fn rows(r: &LocalNode, ids: Vec<String>) -> anyhow::Result<Vec<Row>> {
-    if r.storage.layout.level.has(Feature::S3Identities) {
-        return send(r, GetKeyRows { ids }).await;
-    }
-    let mut rows = Vec::new();
-    for id in ids {
-        rows.extend(send(r, GetStoredKey { id }).await?.map(|stored| (stored, None)));
-    }
-    Ok(rows)
+    send(r, GetKeyRows { ids }).await
 }
 
 /// Those of `ids` that a stored key has.
@@ -62,7 +54,7 @@ pub(super) async fn all_rows(r: &LocalNode) -> anyhow::Result<Vec<Row>> {
     Ok(all)
 }
 
-/// Like [`all_rows`], with the times of change. It needs format level 6.
+/// Like [`all_rows`], with the times of change.
 pub(super) async fn all_changeable(r: &LocalNode) -> anyhow::Result<Vec<KeyRows>> {
     let mut all = Vec::new();
     for keys in list(r).await?.chunks(ROWS_PER_CALL) {
@@ -87,15 +79,6 @@ pub(in crate::node) async fn send<R: Call + Clone>(r: &LocalNode, request: R) ->
             return Ok(answer?);
         }
         sleep(RETRY_INTERVAL).await;
-    }
-}
-
-internal_call!(GetStoredKey { id: String } => postcard Option<StoredKey>, Metadata, read_one);
-async fn read_one(r: GetStoredKey, service: &Service) -> Result<Option<StoredKey>> {
-    // A gateway that has yet to learn of format level 5 must not use a key without its policy.
-    match service.read(|kv| row(kv, &r.id))? {
-        Some((_, Some(_))) => Err("the key has a policy, which needs format level 5".into()),
-        found => Ok(found.map(|(stored, _)| stored)),
     }
 }
 
@@ -136,8 +119,6 @@ internal_call!(
     ReplaceStoredKey { old: Option<KeyRows>, new: KeyRows } => postcard bool, Metadata, replace
 );
 async fn replace(r: ReplaceStoredKey, service: &Service) -> Result<bool> {
-    // An older voter could not decode the command.
-    service.format_level()?.require(Feature::KeyChanges)?;
     match service.propose(Command::S3(S3Change::ReplaceKey { old: r.old.map(Box::new), new: Box::new(r.new) })).await {
         Err(MetaError::Stale) => Ok(false),
         other => Ok(other.map(|_| true)?),

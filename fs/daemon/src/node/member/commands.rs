@@ -4,7 +4,6 @@ use crate::api::{self, Result};
 use crate::node::LocalNode;
 use crate::node::call::{AnyNode, Need, call};
 use holdfast_fs_node::{Change, find_node};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::units::format_duration;
 use holdfast_objstore_proto::cluster::NodeId;
 use std::time::Duration;
@@ -50,18 +49,12 @@ call!(api::SetMaintenanceRequest, AnyNode, set_maintenance, |r| {
     Need::Full.setting(format!("set the maintenance of node.{} to {}", r.node, format_duration(Duration::from_millis(r.duration_ms))))
 });
 async fn set_maintenance(r: api::SetMaintenanceRequest, node: &LocalNode) -> Result<api::Outcome> {
-    change_absence(node, Change::SetMaintenance(NodeId(r.node), Duration::from_millis(r.duration_ms))).await
+    change(node, Change::SetMaintenance(NodeId(r.node), Duration::from_millis(r.duration_ms))).await
 }
 
 call!(api::RebuildNodeRequest, AnyNode, rebuild, |r| Need::Full.setting(format!("rebuild the shards of node.{}", r.node)));
 async fn rebuild(r: api::RebuildNodeRequest, node: &LocalNode) -> Result<api::Outcome> {
-    change_absence(node, Change::RebuildNode(NodeId(r.node))).await
-}
-
-/// An older leader cannot decode these changes.
-async fn change_absence(node: &LocalNode, absence: Change) -> Result<api::Outcome> {
-    node.member()?.node.client().level().require(Feature::OutagePolicy).map_err(|e| holdfast_fs_node::Error::Refused(e.to_string()))?;
-    change(node, absence).await
+    change(node, Change::RebuildNode(NodeId(r.node))).await
 }
 
 call!(api::FindNodeRequest, AnyNode, find, |_| Need::ReadCluster.reading());

@@ -5,7 +5,6 @@ use crate::storage::{device_identity, mirrors, relocation};
 use anyhow::ensure;
 use holdfast_meta_server::Replica;
 use holdfast_meta_server::superblock::{self, Found};
-use holdfast_objstore_base::level::Feature;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -45,7 +44,7 @@ pub async fn copy_identity(member: &Member) {
         let (layout, file, mut pause) = (osds.layout(), member.machine.file.lock().clone(), POLL_INTERVAL);
         // The epoch changes when a device is formatted again.
         let wanted = device_identity::encode(file, &member.map()).ok().map(|bytes| (bytes, devices, layout.epoch));
-        if let Some((bytes, devices, _)) = wanted.clone().filter(|_| wanted != stored && layout.level.has(Feature::DeviceIdentity)) {
+        if let Some((bytes, devices, _)) = wanted.clone().filter(|_| wanted != stored) {
             let set = osds.clone();
             if spawn_blocking(move || device_identity::store(set.disk(), &devices, bytes)).await.unwrap_or(false) {
                 stored = wanted;

@@ -7,7 +7,6 @@ use crate::node::buckets::ListBucketNames;
 use crate::node::call::{AnyNode, Need, Policy, call};
 use holdfast_fs_node::{Condition, NewScopedToken, To, verify_admin};
 use holdfast_objstore_base::clock::Clock;
-use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_base::units::format_duration;
 use holdfast_objstore_proto::cluster::{self, AdminRights, ClusterMap, TokenEntry, TokenId, TokenKind};
@@ -46,11 +45,6 @@ call!(
 async fn create_for_admin(r: api::CreateAdminTokenRequest, node: &LocalNode) -> Result<api::NewToken> {
     let (member, rights) = (node.member()?, AdminRights { prefix: r.prefix, read_only: r.read_only });
     rights.validate().map_err(|why| api::Kind::Invalid.because(why))?;
-    // The leader's reply brings the level up to date.
-    member.node.report().await?;
-    if !member.node.client().level().allows(FormatLevel::V4) {
-        return Err("admin tokens need format level 4; run `holdfast admin upgrade` first".into());
-    }
     member.create_token(TokenKind::Admin(rights), r.name, lifetime(r.lifetime_ms)?).await
 }
 
@@ -68,8 +62,6 @@ call!(
 async fn create_for_mounts(r: api::CreateMountsOnlyTokenRequest, node: &LocalNode) -> Result<api::NewToken> {
     let (member, rights) = (node.member()?, AdminRights { prefix: Some(r.prefix), read_only: false });
     rights.validate().map_err(|why| api::Kind::Invalid.because(why))?;
-    member.node.report().await?;
-    member.node.client().level().require(Feature::ScopedTokens)?;
     member.create_token(TokenKind::MountsOnly(rights), r.name, lifetime(r.lifetime_ms)?).await
 }
 
@@ -100,7 +92,6 @@ call!(
 async fn create_with_keys(r: api::CreateReplicaTokenWithKeysRequest, node: &LocalNode) -> Result<api::NewToken> {
     let member = node.member()?;
     let mut entries = replicated_buckets(&r.buckets, member).await?;
-    member.node.client().level().require(Feature::KeyChanges)?;
     entries.push(KEYS_ENTRY.into());
     member.create_token(TokenKind::Replica(entries), r.name, lifetime(r.lifetime_ms)?).await
 }
@@ -114,8 +105,6 @@ pub(crate) fn copies_keys(token: &TokenEntry) -> bool {
 
 async fn replicated_buckets(names: &[String], member: &Member) -> Result<Vec<String>> {
     api::require((1..=SCOPE_BUCKETS_MAX).contains(&names.len()), "a replica token names 1 to 64 buckets")?;
-    member.node.report().await?;
-    member.node.client().level().require(Feature::ScopedTokens)?;
     let existing: Vec<(u32, String)> = member.forward(To::Leader, ListBucketNames {}).await?;
     let mut buckets = Vec::new();
     for name in names {
@@ -200,10 +189,6 @@ impl Member {
     /// A token's scope keeps the names that its buckets had at its creation. This replaces those of buckets that were renamed since.
     pub(crate) async fn map_with_present_names(&self) -> Result<ClusterMap> {
         let mut map = ClusterMap::clone(&*self.node.current_map().await?);
-        // An earlier level has no renames, and its leader may not know the request.
-        if !self.node.client().level().allows(FormatLevel::V4) {
-            return Ok(map);
-        }
         let names: HashMap<u32, String> = self.forward(To::Leader, ListBucketNames {}).await?.into_iter().collect();
         for token in map.tokens.values_mut() {
             let (TokenKind::Scoped { scope, .. } | TokenKind::RootSquash { scope, .. }) = &mut token.kind else { continue };

@@ -1,7 +1,6 @@
 //! Groups the conditions of the status by their cause, for people. A line names what has failed, what is at risk and the remedy.
 //!
 //! Every condition stays visible, as a line or as a detail. Nothing is folded below a line of lesser severity.
-//! The grouping reads only the released document, so it also works on the status of an older node.
 
 #[cfg(test)]
 mod tests;
@@ -98,7 +97,7 @@ fn texts(findings: &[&Finding]) -> Vec<String> {
 }
 
 fn subject(found: &Finding) -> String {
-    found.about().subject.unwrap_or_default()
+    found.about.subject.clone().unwrap_or_default()
 }
 
 fn risk(status: &Status) -> String {
@@ -134,7 +133,7 @@ fn down_node(found: &Finding, rest: &mut Vec<&Finding>, risk: &str, has_failed: 
 fn take_disks<'a>(rest: &mut Vec<&'a Finding>, status: &'a Status) -> Vec<Disk<'a>> {
     let mut disks: Vec<Disk<'a>> = Vec::new();
     rest.retain(|&found| {
-        let about = found.about();
+        let about = &found.about;
         let osd = status.osds.iter().find(|osd| about.subject.as_ref() == Some(&osd.id));
         let (Some(remedy), Some(osd)) = (about.remedy, osd) else { return true };
         match disks.iter_mut().find(|disk| disk.remedy == remedy && disk.includes(osd)) {
@@ -176,7 +175,7 @@ impl Disk<'_> {
         }
 
         // Hosts often have the same paths.
-        let (about, first) = (found.about(), self.osds[0]);
+        let (about, first) = (&found.about, self.osds[0]);
         let is_same_node = first.node.is_none_or(|node| about.host == first.host || about.subject == Some(node.to_string()));
         is_same_node && self.osds.iter().any(|osd| found.is_about_directory(place(osd)))
     }

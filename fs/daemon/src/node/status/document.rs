@@ -1,12 +1,11 @@
-//! The status as typed values. They serialise to the JSON of `holdfast status --json`, and read that of older releases.
+//! The status as typed values. They serialise to the JSON of `holdfast status --json`.
 
 use super::fullness::Fullness;
 use crate::api;
 use crate::node::Repacking;
 use holdfast_fs_node::{HostRebuild, NodeStatus, OsdStatus, Remedy, Tolerances, Verdict, WorkerStatus, ZoneTolerance};
 use holdfast_objstore_proto::cluster::{NodeId, Term};
-use holdfast_objstore_proto::disks::{Drive, ErrorCounts, Observation};
-use holdfast_objstore_proto::sentences;
+use holdfast_objstore_proto::disks::{Drive, ErrorCounts};
 use holdfast_objstore_repair::{Progress, ScrubStatus};
 use holdfast_objstore_rpc::{Protocol, Version};
 use serde::{Deserialize, Serialize};
@@ -90,8 +89,6 @@ pub struct Session {
     pub caching: bool,
     pub grants: usize,
     pub open: usize,
-    /// Releases before 0.8.0 do not report it.
-    #[serde(default)]
     pub lingering: bool,
     pub address: Option<String>,
     #[serde(flatten)]
@@ -114,7 +111,7 @@ pub struct DiskEncryption {
     pub backups: bool,
 }
 
-/// What a node or a client runs, as far as that is known. Releases before 0.3.0 report no version and no commit.
+/// What a node or a client runs, as far as that is known.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Release {
     pub release: Option<String>,
@@ -190,7 +187,6 @@ pub struct Osd {
     pub path: String,
     pub state: String,
     pub why: Option<String>,
-    /// Releases before 0.7.0 do not report it.
     pub remedy: Option<Remedy>,
     #[serde(flatten)]
     pub space: RawSpace,
@@ -201,7 +197,7 @@ pub struct Osd {
     pub corrupt_met: u64,
     pub missing_met: u64,
     pub drives: Vec<Drive>,
-    /// Null without a leader, and below format level 6.
+    /// Null without a leader.
     pub errors: Option<ErrorCounts>,
     /// When the rebuild of an offline OSD starts.
     pub offline_until_ns: Option<u64>,
@@ -210,11 +206,7 @@ pub struct Osd {
 impl Osd {
     /// The state for people. In the JSON of a networked cluster, a new OSD stays `damaged`.
     pub fn shown_state(&self) -> &str {
-        let is_filling = match self.remedy {
-            Some(remedy) => remedy == Remedy::AwaitRebuild,
-            None => self.state == "damaged" && self.why.as_deref().map(sentences::osd_damage) == Some(Observation::Filling),
-        };
-        if is_filling { "rebuilding" } else { &self.state }
+        if self.remedy == Some(Remedy::AwaitRebuild) { "rebuilding" } else { &self.state }
     }
 }
 
@@ -252,7 +244,7 @@ pub struct RawSpace {
     /// In whole segments.
     pub used: u64,
     pub live: u64,
-    /// What the filesystem counts. Release 0.1.0 does not report it.
+    /// What the filesystem counts.
     pub allocated: Option<u64>,
     /// What the live shards would take beyond `live` without compression.
     pub saved: u64,

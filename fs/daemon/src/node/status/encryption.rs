@@ -25,9 +25,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 const WITHOUT_KEY: &str = "it holds the cluster's secrets, and other nodes have a disk key; restart this node with --disk-key-file, \
     and convert it";
 
-/// Paths with their mechanisms.
-type Probed = Vec<(String, Option<String>)>;
-
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Report {
@@ -132,18 +129,10 @@ async fn ask(member: &Member, id: NodeId, probes: bool) -> Option<Report> {
     let asked = async {
         match member.forward(To::Node(id), ReportEncryption { probes }).await {
             Ok(report) => Some(report),
-            Err(_) if probes => member.forward(To::Node(id), ProbeDisks {}).await.ok().map(from_older_release),
-            Err(_) => Some(Report::default()),
+            Err(_) => (!probes).then(Report::default),
         }
     };
     tokio::time::timeout(2 * PROBE_TIMEOUT, asked).await.ok()?
-}
-
-/// An older release does not tell a plain disk from a silent one, so only a node without any encrypted disk counts as plain.
-fn from_older_release(disks: Probed) -> Report {
-    let is_plain = disks.iter().all(|(_, mechanism)| mechanism.is_none());
-    let disks = disks.into_iter().map(|(path, mechanism)| Disk { path, mechanism, is_plain, has_backups: false });
-    Report { disks: Some(disks.collect()), ..Report::default() }
 }
 
 internal_call!(
@@ -172,14 +161,6 @@ async fn own_warnings(node: &LocalNode) -> Verdict {
     let mut warnings = Verdict::default();
     warnings.add(&prefix(node.mode.member().map(|member| member.host.as_str())), conditions);
     warnings
-}
-
-internal_call!(
-    /// Leaders of release 0.6.0 and earlier send it.
-    ProbeDisks {} => postcard Probed, AnyNode, probe_for_older_release
-);
-async fn probe_for_older_release(_: ProbeDisks, node: &LocalNode) -> Result<Probed> {
-    Ok(probe(node).await?.into_iter().map(|disk| (disk.path, disk.mechanism)).collect())
 }
 
 /// Lists the data directories, and each OSD that lies outside them or is encrypted differently.

@@ -7,7 +7,6 @@ use crate::node::keys::table;
 use crate::node::member::Member;
 use crate::sign_in::{Role, Rules};
 use holdfast_fs_node::{Condition, To};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::cluster::NodeState;
 use std::time::Duration;
 
@@ -16,13 +15,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) async fn add_status(status: &mut Status, node: &LocalNode) {
     let Some(roles) = node.roles() else { return };
     let mut problems = roles.problems();
-    if let Err(why) = node.storage.layout.level.require(Feature::SignIn) {
-        problems.push(why.to_string());
-    } else {
-        let loaded = roles.loaded();
-        let (keys, difference) = futures::future::join(unusable_keys(node, &loaded.rules), difference(node, &loaded.rules)).await;
-        problems.extend(keys.into_iter().chain(difference));
-    }
+    let loaded = roles.loaded();
+    let (keys, difference) = futures::future::join(unusable_keys(node, &loaded.rules), difference(node, &loaded.rules)).await;
+    problems.extend(keys.into_iter().chain(difference));
     status.verdict.add("", problems.into_iter().map(Condition::SignInImpaired));
 }
 

@@ -5,7 +5,6 @@ use crate::api::{Kind, Result};
 use crate::node::buckets::name;
 use holdfast_meta_core::events;
 use holdfast_meta_server::Service;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::text::shell_word;
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::events::{EventChange, Filter, Rule, Shows, Syntax, WebhookChange};
@@ -41,7 +40,7 @@ pub(super) fn plan(
                 ));
             }
             Ok(mut rule) => {
-                let metadata = rule.syntax() == Syntax::Minio && service.format_level()?.has(Feature::EventDetails);
+                let metadata = rule.syntax() == Syntax::Minio;
                 rule.filter.shows = Shows { versions: true, metadata };
                 let selects_alike = |known: &Filter| *known == Filter { shows: known.shows, ..rule.filter.clone() };
                 if !current.iter().any(|known| known.arn == rule.arn && selects_alike(&known.filter)) {

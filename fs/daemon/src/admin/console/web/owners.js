@@ -126,7 +126,7 @@ async function listing(bucket, owners) {
   return [table(["Owner|grow", "Used|wraps optional", "Limit|wraps", ""], rows), ...more];
 }
 
-/** A leader of an earlier release refuses the listing, which must not hide the rest of the page. @param {string} bucket */
+/** A failed listing must not hide the rest of the page. @param {string} bucket */
 export async function ownersSection(bucket) {
   const content = await listOwners(bucket).then(
     (owners) => listing(bucket, owners),

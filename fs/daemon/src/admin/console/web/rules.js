@@ -105,7 +105,7 @@ function sections(bucket, { policy, access, lifecycle, lock, cors, events, repli
 }
 
 /**
- * A leader of an earlier release refuses the call, which must not hide the rest of the page.
+ * A failed call must not hide the rest of the page.
  * @type {(bucket: string, kept?: KeptVersions) => Promise<{panels: HTMLElement[], lifecycle: LifecycleRule[]}>}
  */
 export const rulesSections = (bucket, kept) =>

@@ -209,7 +209,7 @@ export async function ownFolders(bucket) {
   try {
     return JSON.parse((await s3("GET", { bucket, query: { "console-folders": "" } })).responseText);
   } catch {
-    // A gateway of an earlier release does not know the request.
+    // The page works without these shortcuts.
     return [];
   }
 }

@@ -54,8 +54,11 @@ impl Lasting {
 fn with_keys(found: Vec<Finding>) -> Conditions {
     let mut conditions = Conditions::new();
     for finding in found {
-        let mut key =
-            Key { code: finding.code.clone(), subject: finding.about().subject.filter(|_| finding.code != super::NO_LEADER), ordinal: 0 };
+        let mut key = Key {
+            code: finding.code.clone(),
+            subject: finding.about.subject.clone().filter(|_| finding.code != super::NO_LEADER),
+            ordinal: 0,
+        };
         while conditions.contains_key(&key) {
             key.ordinal += 1;
         }

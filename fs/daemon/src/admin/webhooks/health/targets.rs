@@ -4,7 +4,6 @@ use crate::node::LocalNode;
 use crate::node::webhooks::GetHealthWebhooks;
 use crate::storage::files;
 use holdfast_objstore_base::disk::Disk;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::cluster::Secret;
 use holdfast_objstore_proto::events::{Endpoint, Webhook};
 use parking_lot::Mutex;
@@ -59,9 +58,7 @@ impl Targets {
 
         loop {
             sleep(REFRESH_INTERVAL).await;
-            if node.storage.layout.level.has(Feature::Events)
-                && let Ok(Ok(webhooks)) = timeout(REFRESH_INTERVAL, node.call(GetHealthWebhooks {})).await
-            {
+            if let Ok(Ok(webhooks)) = timeout(REFRESH_INTERVAL, node.call(GetHealthWebhooks {})).await {
                 *self.0.lock() = webhooks.into_iter().map(Target::of).collect();
             }
 

@@ -12,20 +12,8 @@ fn status(osds: Value, conditions: Vec<Condition>) -> Status {
     status
 }
 
-/// Each line with the number of its details. The sentences alone, as an older node sends them, must give the same lines.
+/// Each line with the number of its details. Checks that no condition is dropped.
 fn lines(status: &Status) -> Vec<(String, usize)> {
-    let mut older = serde_json::to_value(status).unwrap();
-    for found in older["conditions"].as_array_mut().unwrap() {
-        found.as_object_mut().unwrap().remove("about").unwrap();
-    }
-
-    let lines = checked_lines(status);
-    assert_eq!(checked_lines(&serde_json::from_value(older).unwrap()), lines);
-    lines
-}
-
-/// Checks that no condition is dropped.
-fn checked_lines(status: &Status) -> Vec<(String, usize)> {
     let causes = causes(&status.verdict.conditions, status, Audience::Operator);
     for found in &status.verdict.conditions {
         assert!(causes.iter().any(|cause| cause.text.starts_with(&found.text) || cause.details.contains(&found.text)), "{found:?}");
