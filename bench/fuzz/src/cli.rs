@@ -197,6 +197,7 @@ fn admin_request(bytes: &[u8]) {
     drop(serde_json::from_slice::<code_flow::Begin>(bytes));
     drop(serde_json::from_slice::<code_flow::Finish>(bytes));
     drop(serde_json::from_slice::<Vec<holdfast_fs_daemon::api::OwnerQuota>>(bytes));
+    drop(holdfast_fs_daemon::admin::v1::read_meta(bytes));
     if let Ok((_, data)) = forward::split_line(bytes) {
         assert!(bytes.ends_with(data));
     }

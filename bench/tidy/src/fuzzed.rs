@@ -135,7 +135,7 @@ const FUZZED: &[(&str, &[&str])] = &[
     ("fs/daemon/src/admin/console/json.rs", &["admin_request"]),
     ("fs/daemon/src/unary.rs", &["admin_request"]),
     ("fs/cli/src/commands/quota/show.rs", &["admin_request"]),
-    ("fs/daemon/src/node/released.rs", &["admin_request"]),
+    ("fs/daemon/src/admin/v1.rs", &["admin_request"]),
     ("fs/daemon/src/api/method.rs", &["admin_request"]),
     ("fs/daemon/src/settings/cgroup.rs", &["container_text"]),
     ("fs/daemon/src/settings/loss.rs", &["container_text"]),

@@ -15,12 +15,13 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_meta_client::retry::jitter;
 use holdfast_meta_log::raft::generation;
 use holdfast_meta_manager::{Error, MapObserver, Result};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::rng::Rng;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_client::{Cluster, Objects, Upkeep};
 use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, NodeId, Term};
 use holdfast_objstore_proto::sentences;
-use holdfast_objstore_rpc::{self as rpc, Channel, Network, Release, Service, Target};
+use holdfast_objstore_rpc::{self as rpc, Channel, Network, Protocol, Release, Service, Target};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -274,14 +275,18 @@ impl Link {
     }
 
     /// Makes one attempt. A call is not sent to a release that lacks it.
-pub async fn call(&self, target: Target, call: Call, timeout: Duration) -> Result<Result<Reply>, rpc::Error> {
-let channel = self.channel(&target);
-if call.protocol() > Protocol::V8 {
-let release = channel.release(timeout).await?;
-if release.protocol() < call.protocol() {
-return Err(rpc::Error::Refused(format!("{} runs release {}, which lacks this request", target.address, release.version())));
-}
-}
+    pub async fn call(&self, target: Target, call: Call, timeout: Duration) -> Result<Result<Reply>, rpc::Error> {
+        let channel = self.channel(&target);
+        if call.protocol() > Protocol::V8 {
+            let release = channel.release(timeout).await?;
+            if release.protocol() < call.protocol() {
+                return Err(rpc::Error::Refused(format!(
+                    "{} runs release {}, which lacks this request",
+                    target.address,
+                    release.version()
+                )));
+            }
+        }
 
         let body = self.objects.as_ref().map_or_else(Bytes::new, |objects| encode_known_topology(objects.topology().version));
         let request = Request { known: self.map.get().version, call }.encode(body)?;

@@ -114,8 +114,12 @@ pub(crate) enum Testimony {
 
 impl Call {
     /// The protocol version that the receiver must speak. Every peer speaks version 8.
-pub fn protocol(&self) -> Protocol {
-match self { Call::Hardware => Protocol::V9, _ => Protocol::V8 } }
+    pub fn protocol(&self) -> Protocol {
+        match self {
+            Call::Hardware => Protocol::V9,
+            _ => Protocol::V8,
+        }
+    }
 
     /// How long a leader holds the call while the map does not change.
     pub fn wait(&self) -> Duration {

@@ -23,5 +23,5 @@ pub(crate) mod server;
 pub(crate) mod slow;
 pub mod socket;
 pub mod survey;
-mod v1;
+pub mod v1;
 pub mod webhooks;

@@ -19,8 +19,12 @@ pub(super) async fn status(process: &Process) -> Result<Vec<u8>> {
     Ok(StatusReply { json: call(process, api::GetStatusRequest {}).await?.json }.encode_to_vec())
 }
 
+pub fn read_meta(message: &[u8]) -> Result<(String, u64)> {
+    MetaRequest::decode(message).map(|request| (request.action, request.id)).map_err(malformed)
+}
+
 pub(super) async fn meta(process: &Process, message: &[u8]) -> Result<Vec<u8>> {
-    let MetaRequest { action, id } = MetaRequest::decode(message).map_err(malformed)?;
+    let (action, id) = read_meta(message)?;
 
     let mut data = Vec::new();
     let document = match action.as_str() {
