@@ -237,10 +237,9 @@ def test_mount_a_knows_a_mounted_line_and_df_l_skips_a_remote_one(sandbox):  # n
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("commit", ["88121586"])
-def test_a_mount_that_is_upgraded_in_place_commits_at_close(rig, commit):
+def test_a_mount_that_is_upgraded_in_place_commits_at_close(rig):
     binary = rig.work / "holdfast"
-    binary.symlink_to(require_release(commit))
+    binary.symlink_to(require_release())
     program = rig.serve("local", binary=binary).program()
     binary.unlink()
     binary.symlink_to(HOLDFAST)
