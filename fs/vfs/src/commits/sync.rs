@@ -60,6 +60,8 @@ impl Commits {
         let s = self.tables.current_session();
         let synced = if self.has_unsynced() { self.sync_unless_stalled(self.tables.config.outage_timeout, false).await? } else { Ok(()) };
         self.delegations.await_recorded_losses(&s);
+        // After an eviction, the archive is the only durable copy of the closed files.
+        self.delegations.returns.await_archives().await;
         synced.and(self.losses.unheard())
     }
 
