@@ -48,11 +48,8 @@ pub(crate) fn mount(source: &CStr, target: &CStr, fs_type: &CStr, flags: c_ulong
         return mount_on_top();
     }
 
-    let new = match create(source, fs_type, flags, data) {
-        // A seccomp filter may hide the newer calls.
-        Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) => return while_uncovered(point, mount_on_top),
-        created => created?,
-    };
+    // A seccomp filter may hide the newer calls, and they take no source of more than 255 bytes.
+    let Ok(new) = create(source, fs_type, flags, data) else { return while_uncovered(point, mount_on_top) };
     take_place(&new, target)
 }
 
