@@ -138,7 +138,7 @@ impl Item {
     }
 
     fn path(&self) -> String {
-        String::from_utf8_lossy(&self.links[0].path).into_owned() + if self.kind == Kind::Dir { "/" } else { "" }
+        holdfast_objstore_base::text::distinct(&self.links[0].path) + if self.kind == Kind::Dir { "/" } else { "" }
     }
 }
 

@@ -51,6 +51,6 @@ impl Core {
             Ok(Ok(search.path(ino)))
         });
 
-        path.ok()?.map(|path| String::from_utf8_lossy(&path).into_owned())
+        path.ok()?.map(|path| holdfast_objstore_base::text::distinct(&path))
     }
 }
