@@ -134,7 +134,8 @@ impl Tables {
 }
 
 impl Tables {
-    pub(crate) fn code(&self) -> Code {
+    /// The code of new stripes.
+    pub fn code(&self) -> Code {
         *self.code.lock()
     }
 

@@ -1,4 +1,4 @@
-"""`bench ceiling --mount` where the nodes measure their disks. No test requires a speed: `bench/harness/jobs ceilings` checks the figures."""
+"""`bench ceiling --mount` where the nodes measure their disks. No test requires a speed; the job `ceilings` checks the figures."""
 
 import contextlib
 import json
@@ -96,8 +96,9 @@ def measuring(work, mount, *flags, prefix=()):
 
 
 def test_a_client_and_a_node_get_a_ceiling_for_each_job(lab):
-    a, b, c = lab.cluster()
+    a, b, c = lab.cluster(code="2+2")
     x = lab.mount("x", token=a.token("--client", "--bucket", "shared"))
+    a.cli("bucket", "set", "shared", "--code", "4+2", "--yes")
 
     report = from_host(x, x.mnt)
     report.assert_no_ceilings("needs an admin token")

@@ -70,7 +70,7 @@ async fn survey(r: SurveyHardware, process: &Process) -> Result<Survey> {
     let is_remote = process.control.node().is_none();
     Ok(Survey {
         hosts,
-        code: bucket.code.to_string(),
+        code: mount.vfs.code().to_string(),
         class: backend.objects.topology().buckets.get(&bucket.id).map(ToString::to_string),
         has_store: backend.store.is_some(),
         is_remote,

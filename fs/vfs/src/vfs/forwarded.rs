@@ -13,7 +13,7 @@ use bytes::Bytes;
 use holdfast_meta_client::Traffic;
 use holdfast_meta_client::locks::Lock;
 use holdfast_objstore_proto::meta::{AccountId, Attr, Bucket, SnapshotTag, Usage};
-use holdfast_objstore_proto::{InodeId, SessionId};
+use holdfast_objstore_proto::{Code, InodeId, SessionId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -126,6 +126,7 @@ impl Vfs {
             pub fn traffic_by_handle(&self) -> BTreeMap<u64, (InodeId, Traffic)>;
             pub fn metrics(&self) -> &Arc<Metrics>;
             pub fn bucket(&self) -> &Bucket;
+            pub fn code(&self) -> Code;
             pub fn ledger(&self) -> &crate::ledger::Ledger;
         }
     }
