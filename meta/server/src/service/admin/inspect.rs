@@ -13,14 +13,13 @@ use holdfast_objstore_proto::{InodeId, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// The time over which the leader measures rates.
 const RATE_WINDOW: Duration = Duration::from_millis(500);
 /// Directory entries that a path search reads while it keeps changes waiting.
 const STEP_ROWS: usize = 1024;
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(5);
-const RECORD_WAIT_MIN: Duration = Duration::from_secs(5);
 const EVICTION_POLL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Clone)]
@@ -184,10 +183,15 @@ impl Service {
         self.core.check_term()?;
         let session = self.all_sessions().remove(&id).ok_or(MetaError::NotFound)?;
         let deadline = Instant::now() + wait;
-        let recorded = timeout(wait.max(RECORD_WAIT_MIN), self.core.record_dismissal(&session)).await;
-        recorded.map_err(|_| MetaError::Retry("the eviction could not be recorded in time".into()))??;
+        let (core, ending) = (self.core.clone(), session.clone());
+        let begun = self.core.runtime.spawn(async move {
+            core.record_dismissal(&ending).await?;
+            core.evict_in_background(ending, Cause::new("an operator ran `holdfast client evict`"));
+            MetaResult::Ok(())
+        });
+        let Ok(begun) = timeout_at(deadline, begun).await else { return Ok(false) };
+        begun.map_err(|error| MetaError::Failed(error.to_string()))??;
 
-        self.core.evict_in_background(session.clone(), Cause::new("an operator ran `holdfast client evict`"));
         while self.core.sessions.lock().contains_key(&id) {
             self.core.check_term()?;
             if Instant::now() >= deadline {
