@@ -87,6 +87,8 @@ def test_a_tree_that_is_moved_just_after_the_network_fails_arrives(lab, fault):
         assert len(list(Path(lab.work, "archives").glob("*/*.waiting.tar"))) == 1
     x.rejoin()
     if fault in ("interrupt", "stop"):
+        stranger = lab.mount("z", env={"HOLDFAST_ARCHIVE_DIR": f"{lab.work}/archives"})
+        assert [each["may_return"] for each in archives(stranger)] == [True] and os.listdir(stranger.mnt) == ["first"]
         x.start()
 
     wait_for("the files", lambda: os.path.exists(y.path("photos")), PATIENCE)
@@ -118,3 +120,18 @@ def test_files_that_cannot_return_stay_in_an_archive_that_status_names(lab):
 
     archive.unlink()
     assert archives(x) == []
+
+
+@pytest.mark.full
+def test_the_files_of_a_move_outlive_a_crash_of_the_only_server(lab):
+    node, x, y = start(lab)
+    source, files = Path(lab.work, "source"), {f"{n}.bin": os.urandom(5 << 20) for n in range(12)}
+    source.mkdir()
+    for name, data in files.items():
+        (source / name).write_bytes(data)
+
+    run("sh", "-c", 'mv "$1"/* "$2" && kill -9 "$3"', "sh", source, x.mnt, node.process.pid)
+    node.kill()
+    node.start()
+    x.run(HOLDFAST, "admin", "sync", x.mnt)
+    assert {name: Path(y.path(name)).read_bytes() == data for name, data in files.items()} == dict.fromkeys(files, True)

@@ -45,6 +45,8 @@ pub(super) struct Keeping {
     pub has_failed_close: bool,
     /// A program has synced it, so it may be a log on which other files depend.
     pub was_synced: bool,
+    /// A later writer has opened it before it was committed.
+    pub was_reopened: bool,
 }
 
 #[derive(Clone)]
@@ -179,6 +181,15 @@ impl FileData {
 }
 
 impl State {
+    /// Call it before a file without writers is opened for writing.
+    pub(crate) fn note_first_writer(&mut self) {
+        if self.is_clean() {
+            self.data.end_keeping();
+        } else {
+            self.data.keeping.was_reopened = self.data.keeping.mode != Mode::Older;
+        }
+    }
+
     /// Call it before the file is emptied.
     pub(crate) fn keep_after_emptying(&mut self) {
         self.data.keeping.has_replaced |= self.attr.is_none() || self.data.committed_size > 0;
@@ -200,22 +211,22 @@ impl State {
 
     /// Takes the uncommitted bytes for a rescue. The session has ended.
     pub(crate) fn take_contents(&mut self) -> Contents {
-        let Keeping { mode, has_replaced, closed_at, has_failed_close, was_synced } = self.data.keeping;
+        let Keeping { mode, has_replaced, closed_at, has_failed_close, was_synced, was_reopened } = self.data.keeping;
         let is_unchanged = closed_at == Some(self.data.attr_changes);
         if !self.has_dirty_data() && (mode == Mode::Older || self.data.committed_size > 0) {
             return Contents::Clean;
         }
 
         // The release follows the close by a moment. A shell also closes a copy of the descriptor before the first write.
-        let is_finished = self.writers == 0 || is_unchanged && self.size() > 0;
-        let is_whole = mode == Mode::Kept && is_finished && !self.data.dropped_data && self.attr.is_some();
+        let was_closed = self.writers == 0 || was_reopened || is_unchanged && self.size() > 0;
+        let is_update = mode == Mode::Older || has_replaced || was_synced && self.writers > 0;
+        let is_whole = mode == Mode::Kept && was_closed && !self.data.dropped_data && self.attr.is_some();
         let Some(pieces) = is_whole.then(|| self.data.take_pieces()).flatten() else {
-            let is_update = mode == Mode::Older || has_replaced || was_synced;
             return if is_update { Contents::Update } else { Contents::Unfinished };
         };
 
         let is_closed = self.writers == 0 && !has_failed_close;
-        Contents::Kept(KeptFile { size: self.size(), committed_size: self.data.committed_size, pieces, is_closed, has_replaced })
+        Contents::Kept(KeptFile { size: self.size(), committed_size: self.data.committed_size, pieces, is_closed, has_replaced, is_update })
     }
 
     /// Memory is short.

@@ -29,6 +29,8 @@ pub(crate) struct KeptFile {
     /// Its last writer is gone, and the close succeeded.
     pub is_closed: bool,
     pub has_replaced: bool,
+    /// Other files may depend on its changes.
+    pub is_update: bool,
 }
 
 type Place = (InodeId, Name);
@@ -193,12 +195,12 @@ fn item_of(inode: &Inode, replay: &mut Replay, places: &Places, is_above_new: bo
             replay.updated.extend((!replay.is_new(ino)).then_some(ino));
             return None;
         }
-        Contents::Kept(KeptFile { size, committed_size, pieces, is_closed, has_replaced }) => {
+        Contents::Kept(KeptFile { size, committed_size, pieces, is_closed, has_replaced, is_update }) => {
             let mut data = Data::new(size, !is_closed, pieces);
             let is_supplement = committed_size > 0 && data.absent_bytes() > 0;
             data.is_partial |= is_supplement;
 
-            replay.updated.extend(has_replaced.then_some(ino));
+            replay.updated.extend(is_update.then_some(ino));
             obstacle = obstacle.or((!is_closed).then_some(Obstacle::Open)).or(has_replaced.then_some(Obstacle::Replacement));
             // A part of a batch has created it, and the rest was not acknowledged.
             obstacle = obstacle.or((is_supplement && replay.is_new(ino)).then_some(Obstacle::Changed));

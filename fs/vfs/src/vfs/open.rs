@@ -56,8 +56,8 @@ impl Vfs {
         let writes = flags & libc::O_ACCMODE != libc::O_RDONLY;
         let was_open = {
             let mut st = inode.state.lock();
-            if writes && st.writers == 0 && st.is_clean() {
-                st.data.end_keeping();
+            if writes && st.writers == 0 {
+                st.note_first_writer();
             }
             st.opens += 1;
             st.is_reopening |= writes && st.writers == 0;

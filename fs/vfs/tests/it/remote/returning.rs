@@ -213,7 +213,7 @@ async fn the_mount_counts_every_kind_of_acknowledged_step() {
 
 #[tokio::test(start_paused = true)]
 async fn a_file_stays_in_its_archive_if_anything_that_it_depends_on_has_changed() {
-    for case in ["other writer", "removal", "rename", "update", "log", "replacement", "open", "operator", "on-loss stop"] {
+    for case in ["other writer", "removal", "rename", "update", "log", "replacement", "open", "reopened", "operator", "on-loss stop"] {
         let s = Scene::with(Config { stops_after_eviction: case == "on-loss stop", ..Config::default() }).await;
         let (a, old) = (&s.a, s.a.find(s.dir, "old").await.unwrap().attr.node);
         let update = (old, a.open_as(old, libc::O_RDWR).await);
@@ -231,6 +231,7 @@ async fn a_file_stays_in_its_archive_if_anything_that_it_depends_on_has_changed(
             "removal" => a.unlink(s.dir, name("old")).await.unwrap(),
             "rename" => rename(a, (s.dir, "old"), (s.dir, "renamed")).await,
             "update" => a.put(update, 0, "OLD").await,
+            "reopened" => a.put((new.0, a.open_as(new.0, libc::O_WRONLY).await), 12, " and more").await,
             "log" => a.put(log, 0, "record").await,
             "replacement" => rename(a, (s.dir, "new"), (s.dir, "old")).await,
             "operator" => assert_eq!(s.c.leader().evict(a.session_id(), Release::Now, LEASE).await, Ok(true)),
