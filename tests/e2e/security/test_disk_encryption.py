@@ -19,6 +19,7 @@ from support.disks import power_cuts as power
 from support.disks.encrypted import ATTRIBUTE, NOBODY, Rack, encrypt, needs_fscrypt
 from support.disks.faulty import FaultyDisk
 from support.loopback import Site, address, cli, status_when, voters
+from support.losses import Rig
 from support.machines import START, installed
 from support.s3.access import client, command
 from support.servers import etcd_servers
@@ -438,6 +439,21 @@ def test_the_cache_of_a_remote_mount_is_encrypted(rack):
         assert disk.reveals({"planted-content"}) == set()
         assert Path(mount.start().mnt, "large").read_bytes() == OBJECTS["large"]
         mount.stop()
+
+
+@full
+def test_the_archive_of_an_evicted_mount_is_encrypted(rack, monkeypatch):
+    disk = rack.disk()
+    monkeypatch.setenv("HOLDFAST_ARCHIVE_DIR", str(disk.dir))
+    with Rig(rack.work) as rig:
+        program = rig.serve("remote", "--disk-key-file", rack.key).program()
+        rig.evict(program, "Path('planted-name').write_text('planted-content')")
+        rig.status(lambda status: [each["may_return"] for each in status["archives"]] == [False])
+        [archive] = disk.dir.glob("*/*.tar")
+        assert b"planted-content" in archive.read_bytes()
+
+        assert disk.reveals({"planted-name", "planted-content"}) == set()
+        assert [each["paths"] for each in rig.restart()["archives"]] == [["planted-name"]]
 
 
 @full

@@ -30,10 +30,6 @@ pub fn run(args: Mount) -> anyhow::Result<()> {
     options.extend(args.snapshot.map(|name| format!("snapshot={name}")));
     let cache = args.cache.options(&mut options).map_err(|why| Invalid.of(why))?;
     let disk_keys = args.disk_keys.options().map_err(|why| Invalid.of(why.into()))?;
-    ensure!(
-        cache.is_some() || disk_keys.key_file.is_none(),
-        Invalid.because("--disk-key-file needs --cache-dir, because a mount stores nothing else")
-    );
     let (point, mut store) = (absolute(mount)?, store.options());
     let Some((source, token_file)) = remote else {
         ensure!(
@@ -41,6 +37,10 @@ pub fn run(args: Mount) -> anyhow::Result<()> {
             Invalid.because("the --store flags are for remote mounts; this one uses the settings of `holdfast up`")
         );
         ensure!(cache.is_none(), Invalid.because("--cache-dir is for remote mounts; this one uses the cache of `holdfast up`"));
+        ensure!(
+            disk_keys.key_file.is_none(),
+            Invalid.because("--disk-key-file is for remote mounts; this one uses the key of `holdfast up`")
+        );
         ensure!(
             args.supervision.after_loss == AfterLoss::Wait,
             Invalid.because("--after-loss is for remote mounts; this one follows `holdfast up`")
