@@ -125,8 +125,8 @@ impl Session {
                     writes,
                     delegated_locks: delegated,
                     is_refused: space.asked > space.answered,
-                    awaits_space: awaits_space,
-                    presence: presence,
+                    awaits_space,
+                    presence,
                     inline_wanted: state.inline_allowance.take_wanted(),
                 }
             };
@@ -228,7 +228,7 @@ impl Session {
 
     /// A long poll gives way to a short one when a heartbeat shows a recall that it has not brought.
     async fn poll(&self, leader: &Leader, after: u64, is_long: bool, newest_recall: &NewestRecall) -> MetaResult<Polled> {
-        let request = |is_long| LeaseRequest::Poll { key: self.key(leader), after, is_long: is_long };
+        let request = |is_long| LeaseRequest::Poll { key: self.key(leader), after, is_long };
         let margin = POLL_WAIT + self.slow_round_trip();
 
         if is_long && newest_recall.get().is_some() {

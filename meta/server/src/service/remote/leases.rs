@@ -400,7 +400,7 @@ impl Core {
             contacts: ContactAges::of(&updates.peers.lost),
             newest_recall: Some(lease.recalls.newest()),
             missed: None,
-            inline_allowance: inline_allowance,
+            inline_allowance,
         })
     }
 
