@@ -121,7 +121,7 @@ impl Vfs {
 
     /// The attributes for a decision of the binding. The kernel does not get them.
     pub async fn current_attr(&self, node: NodeId) -> Result<Attr> {
-        self.delegations.current_attr(&self.tables.inode(node)?).await
+        self.delegations.current_attr(&*self.tables.inode(node)?).await
     }
 
     /// The same, if they need no call.

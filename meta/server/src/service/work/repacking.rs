@@ -270,7 +270,7 @@ impl Packer {
         pass.after = pass.fruitless_to.take().or(pass.after);
 
         let Some(found) = self.next_window(bucket, pass)? else {
-            buckets.pop_front();
+            pass.buckets.as_mut().and_then(VecDeque::pop_front);
             pass.after = None;
             return Ok(true);
         };
