@@ -23,7 +23,6 @@ use crate::{Guess, GuessReply, Hint};
 use bytes::Bytes;
 use holdfast_meta_core::lease::Using;
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::events::{Gap, Page, Rule, Start};
 use holdfast_objstore_proto::meta::{
     AccountId, Attr, Bucket, Command, DirEntry, Entry, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo, Owner,
@@ -275,20 +274,15 @@ pub trait Meta: Send + Sync + 'static {
     fn parent(&self, dir: InodeId) -> BoxFuture<'_, MetaResult<InodeId>>;
     /// The committed map of the chunks in `chunks`, in file order, clipped to nothing. What the service keeps inline comes with it. From the holder
     /// itself: never waits for a recall.
-    fn extents(&self, ino: InodeId, chunks: Range<u32>) -> BoxFuture<'_, MetaResult<Vec<MappedExtent>>>;
-    /// The map together with the file's size at that moment, for readers without a grant. The default is not atomic and suits only tests.
-    fn size_and_extents(&self, ino: InodeId, chunks: Range<u32>) -> BoxFuture<'_, MetaResult<(u64, Vec<MappedExtent>)>> {
-        Box::pin(async move { Ok((self.getattr(ino).await?.0.size, self.extents(ino, chunks).await?)) })
+    fn extents(&self, ino: InodeId, chunks: Range<u32>) -> BoxFuture<'_, MetaResult<Vec<MappedExtent>>> {
+        Box::pin(async move { Ok(self.map_part(ino, MapPart::bytes_of(&chunks)).await?.extents) })
     }
-    /// The map of at least `range`. For a short range, the cost does not depend on the fragments elsewhere in its chunk.
-    fn map_part(&self, ino: InodeId, range: Range<u64>) -> BoxFuture<'_, MetaResult<MapPart>> {
-        Box::pin(MapPart::of_chunks(self, ino, range))
-    }
+    /// The same for at least `range`, with the file's size at that moment.
+    /// For a short range, the cost does not depend on the fragments elsewhere in its chunk.
+    fn map_part(&self, ino: InodeId, range: Range<u64>) -> BoxFuture<'_, MetaResult<MapPart>>;
 
     /// A bounded part of the map, which does not count as a sequential read.
-    fn map_page(&self, query: MapQuery) -> BoxFuture<'_, MetaResult<MapPage>> {
-        Box::pin(crate::map_part::page_of_chunk(self, query))
-    }
+    fn map_page(&self, query: MapQuery) -> BoxFuture<'_, MetaResult<MapPage>>;
 
     /// The chunks that have moved since the answer whose `next` was `after`, or else in the last seconds.
     fn moved_chunks(&self, _ino: InodeId, _after: Option<u64>) -> BoxFuture<'_, MetaResult<MovedChunks>> {
@@ -296,9 +290,7 @@ pub trait Meta: Send + Sync + 'static {
     }
 
     /// The map for a read without a grant. It is current within `range`, and may go on to `ahead` with committed extents.
-    fn read_map(&self, ino: InodeId, range: Range<u64>, ahead: u64) -> BoxFuture<'_, MetaResult<MapPart>> {
-        self.map_part(ino, range.start..ahead)
-    }
+    fn read_map(&self, ino: InodeId, range: Range<u64>, ahead: u64) -> BoxFuture<'_, MetaResult<MapPart>>;
     /// The first chunk from `from` on that anything is mapped in, as [`Meta::extents`] would say.
     fn next_chunk(&self, ino: InodeId, from: u32) -> BoxFuture<'_, MetaResult<Option<u32>>>;
 
@@ -335,16 +327,11 @@ pub trait Meta: Send + Sync + 'static {
         Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
     }
     /// The committed usage and the limits at a place in a bucket. It recalls nothing.
-    fn quota(&self, _bucket: BucketId, _target: QuotaTarget) -> BoxFuture<'_, MetaResult<QuotaView>> {
-        Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
-    }
-    /// The same with the quotas of a file's `owner`. For a key, `owner` is the one who puts it.
-    fn quota_for(&self, bucket: BucketId, target: QuotaTarget, _owner: Owner) -> BoxFuture<'_, MetaResult<QuotaView>> {
-        self.quota(bucket, target)
-    }
+    /// With an `owner`, it includes the quotas of that user and group. For a key, `owner` is the one who puts it.
+    fn quota(&self, bucket: BucketId, target: QuotaTarget, owner: Option<Owner>) -> BoxFuture<'_, MetaResult<QuotaView>>;
     /// The same for a mount that is about to add usage without a command.
     fn quota_window(&self, bucket: BucketId, target: QuotaTarget, owner: Owner) -> BoxFuture<'_, MetaResult<(QuotaView, QuotaWriters)>> {
-        Box::pin(async move { Ok((self.quota_for(bucket, target, owner).await?, QuotaWriters::default())) })
+        Box::pin(async move { Ok((self.quota(bucket, target, Some(owner)).await?, QuotaWriters::default())) })
     }
     /// A page of the bucket's event log. The caller counts as a listener.
     fn events(&self, _bucket: BucketId, _start: Start) -> BoxFuture<'_, MetaResult<Result<Page, Gap>>> {
@@ -402,10 +389,6 @@ pub trait Meta: Send + Sync + 'static {
 
     /// Asks for a delegation on an inode or directory, waiting for foreign uses in progress to end. Idempotent; `Use::Write` upgrades.
     fn acquire(&self, ino: InodeId, using: Use) -> BoxFuture<'_, MetaResult<(Attr, Grant)>>;
-    /// Whether the format level has the feature. Claims, [`Meta::flush`] and [`Command::Write`] need [`Feature::Shares`]. Cheap.
-    fn has(&self, _feature: Feature) -> bool {
-        false
-    }
     /// For those of `inos` that the session holds: with [`Use::Read`] the start of each file's map, and with [`Use::Write`] the write
     /// delegation of each that nobody else uses. It recalls nothing, and may leave out any inode. Only remote sessions have it.
     fn prefetch(&self, _inos: Vec<InodeId>, _using: Use) -> BoxFuture<'_, MetaResult<Vec<Prefetched>>> {

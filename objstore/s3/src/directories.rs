@@ -99,8 +99,9 @@ pub async fn remove_if_empty(door: &Inner, session: &Session, bucket: &Bucket, k
 /// It stays if a mount uses it, or if it has a quota.
 pub async fn remove_after_key(door: &Inner, session: &Session, bucket: &Bucket, key: &str) -> S3Result<()> {
     let Some(path) = key.strip_suffix('/').filter(|_| bucket.shape == Shape::Tree) else { return Ok(()) };
-    let project =
-        async |ino| session.meta.quota(bucket.id, QuotaTarget::Inode(ino)).await.map(|view| view.directory.map(|(project, _)| project));
+    let project = async |ino| {
+        session.meta.quota(bucket.id, QuotaTarget::Inode(ino), None).await.map(|view| view.directory.map(|(project, _)| project))
+    };
 
     let removal = async {
         let Some(Directory { parent, name, ino, key }) = find(session, bucket, path).await? else { return Ok(()) };

@@ -28,7 +28,7 @@ pub(crate) async fn new_bucket_shape(door: &Inner) -> S3Result<Shape> {
 /// Refuses to delete a bucket that has something which a new bucket of that name would lack.
 pub(crate) async fn check_replaceable(door: &Inner, session: &Session, access: &Access) -> S3Result<()> {
     let bucket = access.bucket()?;
-    let view = session.meta.quota_for(bucket.id, QuotaTarget::Inode(bucket.root), door.config.owner).await.map_err(error::meta)?;
+    let view = session.meta.quota(bucket.id, QuotaTarget::Inode(bucket.root), Some(door.config.owner)).await.map_err(error::meta)?;
     let reason = if view.bucket.limits.is_set() || view.owners.is_some() {
         "has a quota"
     } else if access.would_escape_rules() {

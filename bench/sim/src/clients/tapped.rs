@@ -11,7 +11,6 @@ use holdfast_meta_client::{
     ObjectQuery, Prefetched, QuotaWriters, SessionEvents, Use,
 };
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::events::{Gap, Page, Rule, Start};
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, DirEntry, HistoryPage, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Owner, Protection, QuotaTarget,
@@ -102,10 +101,6 @@ impl Meta for Tapped<dyn Meta> {
         self.tap.around(Point::Delegation, self.inner.claim(ino, claim))
     }
 
-    fn has(&self, feature: Feature) -> bool {
-        self.inner.has(feature)
-    }
-
     fn incarnation_for_returns(&self) -> Option<u32> {
         self.inner.incarnation_for_returns()
     }
@@ -122,7 +117,6 @@ impl Meta for Tapped<dyn Meta> {
         Lookup: fn stat(ino: InodeId) -> (Attr, Grant);
         Lookup: fn dir_page(query: DirQuery) -> DirPage;
         Map: fn extents(ino: InodeId, chunks: Range<u32>) -> Vec<MappedExtent>;
-        Map: fn size_and_extents(ino: InodeId, chunks: Range<u32>) -> (u64, Vec<MappedExtent>);
         Map: fn map_part(ino: InodeId, range: Range<u64>) -> MapPart;
         Map: fn map_page(query: MapQuery) -> MapPage;
         Map: fn moved_chunks(ino: InodeId, after: Option<u64>) -> MovedChunks;
@@ -133,8 +127,7 @@ impl Meta for Tapped<dyn Meta> {
         Lookup: fn list(bucket: BucketId, query: ListQuery) -> ListPage;
         Lookup: fn protection(bucket: BucketId) -> Protection;
         Lookup: fn version(bucket: BucketId, key: Name, id: Option<VersionId>) -> StoredObject;
-        Lookup: fn quota(bucket: BucketId, target: QuotaTarget) -> QuotaView;
-        Lookup: fn quota_for(bucket: BucketId, target: QuotaTarget, owner: Owner) -> QuotaView;
+        Lookup: fn quota(bucket: BucketId, target: QuotaTarget, owner: Option<Owner>) -> QuotaView;
         Lookup: fn quota_window(bucket: BucketId, target: QuotaTarget, owner: Owner) -> (QuotaView, QuotaWriters);
         Lookup: fn lookup_with_map(dir: InodeId, name: Name) -> (Looked, Option<Prefetched>);
         Delegation: fn flush(ino: InodeId) -> ();

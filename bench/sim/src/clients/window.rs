@@ -6,11 +6,11 @@
 use crate::history::{Answer, Op};
 use crate::recorder::{Call, Recorder};
 use bytes::Bytes;
-use holdfast_meta_client::{Grant, Located, Looked, Meta, MetaError, MetaResult, MetaService, ObjectQuery, SessionEvents, Use};
+use holdfast_meta_client::{Grant, Located, Looked, MapPart, Meta, MetaError, MetaResult, MetaService, ObjectQuery, SessionEvents, Use};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::meta::{
-    Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Protection, Reply, StoredObject, Upload,
-    UploadPart, VersionId,
+    Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MapPage, MapQuery, Name, ObjectInfo, Owner, Protection, QuotaTarget, QuotaView,
+    Reply, StoredObject, Upload, UploadPart, VersionId,
 };
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
 use parking_lot::Mutex;
@@ -142,7 +142,6 @@ impl Meta for Session {
 
     as_they_are! {
         fn session() -> (SessionId, SessionEpoch);
-        fn has(feature: holdfast_objstore_base::level::Feature) -> bool;
         fn close_session() -> BoxFuture<'_, ()>;
         fn lookup(dir: InodeId, name: Name) -> BoxFuture<'_, MetaResult<Looked>>;
         fn getattr(ino: InodeId) -> BoxFuture<'_, MetaResult<(Attr, Grant)>>;
@@ -150,7 +149,10 @@ impl Meta for Session {
         fn readlink(ino: InodeId) -> BoxFuture<'_, MetaResult<Bytes>>;
         fn readdir(dir: InodeId, after: u64, max: usize) -> BoxFuture<'_, MetaResult<(Vec<(DirEntry, Attr)>, Grant)>>;
         fn parent(dir: InodeId) -> BoxFuture<'_, MetaResult<InodeId>>;
-        fn extents(ino: InodeId, chunks: Range<u32>) -> BoxFuture<'_, MetaResult<Vec<MappedExtent>>>;
+        fn map_part(ino: InodeId, range: Range<u64>) -> BoxFuture<'_, MetaResult<MapPart>>;
+        fn map_page(query: MapQuery) -> BoxFuture<'_, MetaResult<MapPage>>;
+        fn read_map(ino: InodeId, range: Range<u64>, ahead: u64) -> BoxFuture<'_, MetaResult<MapPart>>;
+        fn quota(bucket: BucketId, target: QuotaTarget, owner: Option<Owner>) -> BoxFuture<'_, MetaResult<QuotaView>>;
         fn next_chunk(ino: InodeId, from: u32) -> BoxFuture<'_, MetaResult<Option<u32>>>;
         fn bucket(name: Name) -> BoxFuture<'_, MetaResult<Bucket>>;
         fn protection(bucket: BucketId) -> BoxFuture<'_, MetaResult<Protection>>;

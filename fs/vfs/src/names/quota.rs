@@ -207,7 +207,7 @@ impl Names {
     }
 
     pub(super) async fn quota_view(&self, s: &Session, inode: &Inode) -> MetaResult<QuotaView> {
-        s.meta.quota(self.tables.bucket.id, target_of(inode)).await
+        s.meta.quota(self.tables.bucket.id, target_of(inode), None).await
     }
 
     /// Commits the queue, and the data that the mount has acknowledged for the account.

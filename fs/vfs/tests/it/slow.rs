@@ -1,12 +1,12 @@
 //! A wrapper that delays the metadata service's answers where a test asks for it. Its mounts queue nothing, so each change passes a gate.
 
 use bytes::Bytes;
-use holdfast_meta_client::{Claim, Claimed, DirPage, DirQuery, Grant, Looked, Meta, MetaService, SessionEvents, Use};
+use holdfast_meta_client::{Claim, Claimed, DirPage, DirQuery, Grant, Looked, MapPart, Meta, MetaService, SessionEvents, Use};
 use holdfast_meta_server::Service;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::meta::{
-    Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, MetaResult, Name, ObjectInfo, QuotaTarget, QuotaView, Reply,
-    Upload, UploadPart,
+    Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MapPage, MapQuery, MetaResult, Name, ObjectInfo, Owner, QuotaTarget, QuotaView,
+    Reply, Upload, UploadPart,
 };
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
 use std::ops::Range;
@@ -148,9 +148,6 @@ impl Meta for SlowMeta {
     fn dir_page(&self, query: DirQuery) -> BoxFuture<'_, MetaResult<DirPage>> {
         self.inner.dir_page(query)
     }
-    fn size_and_extents(&self, ino: InodeId, chunks: Range<u32>) -> BoxFuture<'_, MetaResult<(u64, Vec<MappedExtent>)>> {
-        self.inner.size_and_extents(ino, chunks)
-    }
     fn xattrs(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<holdfast_objstore_proto::meta::Xattrs>> {
         self.inner.xattrs(ino)
     }
@@ -163,8 +160,14 @@ impl Meta for SlowMeta {
     fn parent(&self, dir: InodeId) -> BoxFuture<'_, MetaResult<InodeId>> {
         self.inner.parent(dir)
     }
-    fn extents(&self, ino: InodeId, chunks: Range<u32>) -> BoxFuture<'_, MetaResult<Vec<MappedExtent>>> {
-        self.inner.extents(ino, chunks)
+    fn map_part(&self, ino: InodeId, range: Range<u64>) -> BoxFuture<'_, MetaResult<MapPart>> {
+        self.inner.map_part(ino, range)
+    }
+    fn map_page(&self, query: MapQuery) -> BoxFuture<'_, MetaResult<MapPage>> {
+        self.inner.map_page(query)
+    }
+    fn read_map(&self, ino: InodeId, range: Range<u64>, ahead: u64) -> BoxFuture<'_, MetaResult<MapPart>> {
+        self.inner.read_map(ino, range, ahead)
     }
     fn progress(&self, ino: InodeId) {
         self.gates.told.fetch_add(1, Ordering::SeqCst);
@@ -236,8 +239,8 @@ impl Meta for SlowMeta {
     fn flush(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<()>> {
         self.inner.flush(ino)
     }
-    fn quota(&self, bucket: BucketId, target: QuotaTarget) -> BoxFuture<'_, MetaResult<QuotaView>> {
-        self.inner.quota(bucket, target)
+    fn quota(&self, bucket: BucketId, target: QuotaTarget, owner: Option<Owner>) -> BoxFuture<'_, MetaResult<QuotaView>> {
+        self.inner.quota(bucket, target, owner)
     }
     fn release(&self, inos: Vec<InodeId>) {
         self.inner.release(inos)

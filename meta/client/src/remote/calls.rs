@@ -11,11 +11,10 @@ use crate::{Guess, GuessReply};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::detach::Detach;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::events::{Gap, Page, Rule, Start};
 use holdfast_objstore_proto::meta::{
-    Attr, Bucket, CHUNK_BYTES, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Owner, Protection, QuotaTarget,
-    QuotaView, Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
+    Attr, Bucket, Command, DirEntry, ListPage, ListQuery, Name, ObjectInfo, Owner, Protection, QuotaTarget, QuotaView, Reply, StoredObject,
+    Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
 use holdfast_objstore_proto::meta::{HistoryPage, MapPage, MapQuery, MovedChunks, UserQuery};
 use holdfast_objstore_proto::space::SpaceLease;
@@ -70,6 +69,33 @@ async fn await_closes(session: &Session, closing: impl Future<Output = ()>) -> M
         biased;
         error = session.give_up(timed_out) => Err(error),
         () = closing => Ok(()),
+    }
+}
+
+impl Remote {
+    /// The answer to `first`, if it covers `range`. A page of very many fragments ends early, and whole chunks up to `ahead` follow then.
+    async fn fetch_map(&self, first: Option<Call>, ino: InodeId, range: Range<u64>, ahead: u64) -> MetaResult<MapPart> {
+        if let Some(first) = first {
+            let (start, page) = call!(self.0, first, Answer::MapPart(start, page) => (start, page)).await?;
+            if start <= range.start && range.end <= page.end {
+                return Ok(MapPart { file_size: page.file_size, range: start..page.end, extents: page.decode()? });
+            }
+        }
+
+        let chunks = MapPart::chunks_of(&(range.start..ahead.max(range.end)));
+        let (range, end_chunk) = (MapPart::bytes_of(&chunks), chunks.end);
+        let (mut offset, mut extents) = (range.start, Vec::new());
+        loop {
+            let page = call!(self.0, Call::Extents { ino, offset, end_chunk }, Answer::Extents(page) => page).await?;
+            extents.extend(page.decode()?);
+            if page.end >= page.file_size.min(range.end) {
+                return Ok(MapPart { file_size: page.file_size, range, extents });
+            }
+            if page.end <= offset {
+                return Err(unexpected());
+            }
+            offset = page.end;
+        }
     }
 }
 
@@ -141,39 +167,9 @@ impl Meta for Remote {
         call!(self.0, Call::Parent(dir), Answer::Parent(parent) => parent)
     }
 
-    fn extents(&self, ino: InodeId, chunks: Range<u32>) -> BoxFuture<'_, MetaResult<Vec<MappedExtent>>> {
-        Box::pin(async move { Ok(self.size_and_extents(ino, chunks).await?.1) })
-    }
-
-    fn size_and_extents(&self, ino: InodeId, chunks: Range<u32>) -> BoxFuture<'_, MetaResult<(u64, Vec<MappedExtent>)>> {
-        Box::pin(async move {
-            let (mut offset, mut map) = (u64::from(chunks.start) * CHUNK_BYTES, Vec::new());
-            loop {
-                let page = call!(self.0, Call::Extents { ino, offset, end_chunk: chunks.end }, Answer::Extents(page) => page).await?;
-                map.extend(page.decode()?);
-                if page.end >= page.file_size.min(u64::from(chunks.end) * CHUNK_BYTES) {
-                    return Ok((page.file_size, map));
-                }
-                if page.end <= offset {
-                    return Err(unexpected());
-                }
-                offset = page.end;
-            }
-        })
-    }
-
     fn map_part(&self, ino: InodeId, range: Range<u64>) -> BoxFuture<'_, MetaResult<MapPart>> {
-        Box::pin(async move {
-            if MapPart::within_chunk(&range).is_some() {
-                let (start, page) =
-                    call!(self.0, Call::MapPart { ino, range: range.clone() }, Answer::MapPart(start, page) => (start, page)).await?;
-                // A page of very many fragments ends early.
-                if start <= range.start && range.end <= page.end && page.end - start <= CHUNK_BYTES {
-                    return Ok(MapPart { file_size: page.file_size, range: start..page.end, extents: page.decode()? });
-                }
-            }
-            MapPart::of_chunks(self, ino, range).await
-        })
+        let short = MapPart::within_chunk(&range).map(|_| Call::MapPart { ino, range: range.clone() });
+        Box::pin(self.fetch_map(short, ino, range.clone(), range.end))
     }
 
     fn map_page(&self, query: MapQuery) -> BoxFuture<'_, MetaResult<MapPage>> {
@@ -185,19 +181,9 @@ impl Meta for Remote {
     }
 
     fn read_map(&self, ino: InodeId, range: Range<u64>, ahead: u64) -> BoxFuture<'_, MetaResult<MapPart>> {
-        Box::pin(async move {
-            let request = Call::ReadMap { ino, range: range.clone(), ahead };
-            let (start, page) = call!(self.0, request, Answer::MapPart(start, page) => (start, page)).await?;
-            if start <= range.start && range.end <= page.end {
-                return Ok(MapPart { file_size: page.file_size, range: start..page.end, extents: page.decode()? });
-            }
-            self.map_part(ino, range.start..ahead).await
-        })
+        Box::pin(self.fetch_map(Some(Call::ReadMap { ino, range: range.clone(), ahead }), ino, range, ahead))
     }
 
-    fn has(&self, feature: Feature) -> bool {
-        self.0.level.has(feature)
-    }
     fn prefetch(&self, inos: Vec<InodeId>, using: Use) -> BoxFuture<'_, MetaResult<Vec<Prefetched>>> {
         Box::pin(async move {
             let files = call!(self.0, Call::Prefetch(inos, using), Answer::Prefetched(files) => files).await?;
@@ -267,12 +253,13 @@ impl Meta for Remote {
         call!(self.0, Call::FinishFile { ino, number }, Answer::FileFinished => ())
     }
 
-    fn quota(&self, bucket: BucketId, target: QuotaTarget) -> BoxFuture<'_, MetaResult<QuotaView>> {
-        call!(self.0, Call::Quota { bucket, target }, Answer::Quota(view) => view)
-    }
-
-    fn quota_for(&self, bucket: BucketId, target: QuotaTarget, owner: Owner) -> BoxFuture<'_, MetaResult<QuotaView>> {
-        call!(self.0, Call::QuotaFor { bucket, target, owner }, Answer::QuotaFor(view, owners) => QuotaView { owners, ..view })
+    fn quota(&self, bucket: BucketId, target: QuotaTarget, owner: Option<Owner>) -> BoxFuture<'_, MetaResult<QuotaView>> {
+        match owner {
+            Some(owner) => {
+                call!(self.0, Call::QuotaFor { bucket, target, owner }, Answer::QuotaFor(view, owners) => QuotaView { owners, ..view })
+            }
+            None => call!(self.0, Call::Quota { bucket, target }, Answer::Quota(view) => view),
+        }
     }
 
     fn quota_window(&self, bucket: BucketId, target: QuotaTarget, owner: Owner) -> BoxFuture<'_, MetaResult<(QuotaView, QuotaWriters)>> {

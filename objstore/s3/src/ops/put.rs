@@ -24,7 +24,7 @@ const EARLY_REFUSAL_BYTES_MIN: u64 = 16 << 20;
 async fn check_quota(door: &Inner, session: &Session, bucket: BucketId, key: &str, owner: Owner, length: Option<u64>) -> S3Result<()> {
     let Some(length) = length.filter(|length| *length >= EARLY_REFUSAL_BYTES_MIN) else { return Ok(()) };
     door.announce_user(session).await;
-    let Ok(view) = session.meta.quota_for(bucket, QuotaTarget::Key(super::key(key)), owner).await else { return Ok(()) };
+    let Ok(view) = session.meta.quota(bucket, QuotaTarget::Key(super::key(key)), Some(owner)).await else { return Ok(()) };
 
     let need = |account| Amount::of_bytes(length.saturating_sub(view.replaced_in(account)));
     let mut shortages = view.accounts().map(|(account, usage)| QuotaShortage { bucket, account, usage, need: need(account) });

@@ -23,7 +23,7 @@ impl Names {
 
         let mut found = BTreeMap::new();
         for gid in BTreeSet::from_iter(groups.iter().copied().chain([caller.gid, inherited])) {
-            let asked = s.meta.quota_for(self.tables.bucket.id, target_of(&inode), Owner { uid: caller.uid, gid }).await;
+            let asked = s.meta.quota(self.tables.bucket.id, target_of(&inode), Some(Owner { uid: caller.uid, gid })).await;
             let view = asked.map_err(|e| self.delegations.meta_error(&s, e))?;
             found.extend(view.accounts().filter(|(id, usage)| *id == own || usage.limits.is_set()));
             if view.owners.is_none() {

@@ -15,11 +15,10 @@ use holdfast_meta_client::{Delegations, DirPage, DirQuery, Grant, Looked, Meta, 
 use holdfast_meta_core::read::InodeOwner;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::detach::Detach;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::events::{Gap, Page, Rule, Start};
 use holdfast_objstore_proto::meta::{
-    Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo, Owner, Protection,
-    QuotaTarget, QuotaView, Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
+    Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MetaError, MetaResult, Name, ObjectInfo, Owner, Protection, QuotaTarget,
+    QuotaView, Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
 use holdfast_objstore_proto::meta::{HistoryPage, MapPage, MapQuery, MovedChunks, UserQuery};
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
@@ -102,15 +101,17 @@ impl Meta for Local {
     fn parent(&self, dir: InodeId) -> BoxFuture<'_, MetaResult<InodeId>> {
         Box::pin(async move { self.core.plain(&self.session, |kv| holdfast_meta_core::read::parent(kv, dir)) })
     }
-    fn extents(&self, ino: InodeId, chunks: Range<u32>) -> BoxFuture<'_, MetaResult<Vec<MappedExtent>>> {
-        self.timed(Timed::Extents, async move { Ok(self.core.extents(&self.session, ino, chunks).await?.1) })
-    }
-    fn size_and_extents(&self, ino: InodeId, chunks: Range<u32>) -> BoxFuture<'_, MetaResult<(u64, Vec<MappedExtent>)>> {
-        self.timed(Timed::Extents, async move { self.core.extents(&self.session, ino, chunks).await })
-    }
     fn map_part(&self, ino: InodeId, range: Range<u64>) -> BoxFuture<'_, MetaResult<MapPart>> {
-        let Some((chunk, bytes)) = MapPart::within_chunk(&range) else { return Box::pin(MapPart::of_chunks(self, ino, range)) };
-        self.timed(Timed::Extents, async move { self.core.map_part(&self.session, ino, chunk, bytes).await })
+        self.timed(Timed::Extents, async move {
+            if let Some((chunk, bytes)) = MapPart::within_chunk(&range) {
+                return self.core.map_part(&self.session, ino, chunk, bytes).await;
+            }
+
+            let chunks = MapPart::chunks_of(&range);
+            let range = MapPart::bytes_of(&chunks);
+            let (file_size, extents) = self.core.extents(&self.session, ino, chunks).await?;
+            Ok(MapPart { file_size, range, extents })
+        })
     }
     fn map_page(&self, query: MapQuery) -> BoxFuture<'_, MetaResult<MapPage>> {
         self.timed(Timed::Extents, async move { self.core.map_page(&self.session, &query).await })
@@ -120,10 +121,6 @@ impl Meta for Local {
     }
     fn read_map(&self, ino: InodeId, range: Range<u64>, ahead: u64) -> BoxFuture<'_, MetaResult<MapPart>> {
         self.timed(Timed::Extents, self.core.read_map(&self.session, ino, range, ahead))
-    }
-
-    fn has(&self, feature: Feature) -> bool {
-        self.core.config.level.has(feature)
     }
 
     fn claim(&self, ino: InodeId, claim: Claim) -> BoxFuture<'_, MetaResult<Claimed>> {
@@ -176,11 +173,8 @@ impl Meta for Local {
     fn finish_file(&self, ino: InodeId, number: u64) -> BoxFuture<'_, MetaResult<()>> {
         Box::pin(self.core.finish_file(&self.session, ino, number))
     }
-    fn quota(&self, bucket: BucketId, target: QuotaTarget) -> BoxFuture<'_, MetaResult<QuotaView>> {
-        Box::pin(async move { self.core.quota_view(&self.session, bucket, &target, None) })
-    }
-    fn quota_for(&self, bucket: BucketId, target: QuotaTarget, owner: Owner) -> BoxFuture<'_, MetaResult<QuotaView>> {
-        Box::pin(async move { self.core.quota_view(&self.session, bucket, &target, Some(owner)) })
+    fn quota(&self, bucket: BucketId, target: QuotaTarget, owner: Option<Owner>) -> BoxFuture<'_, MetaResult<QuotaView>> {
+        Box::pin(async move { self.core.quota_view(&self.session, bucket, &target, owner) })
     }
     fn quota_window(&self, bucket: BucketId, target: QuotaTarget, owner: Owner) -> BoxFuture<'_, MetaResult<(QuotaView, QuotaWriters)>> {
         Box::pin(async move { self.core.quota_window(&self.session, bucket, &target, owner).await })
