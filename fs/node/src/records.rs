@@ -68,20 +68,11 @@ impl Records for ServiceRecords {
     fn next_stripe(&self) -> Result<StripeId, String> {
         self.0.next_stripe().map_err(|e| e.to_string())
     }
-    fn keeps_scans(&self) -> bool {
-        true
-    }
-    fn lists_sharded(&self) -> bool {
-        true
-    }
     fn summaries(&self, from: StripeId, max: usize) -> Result<Vec<SpanSummary>, String> {
         self.0.span_summaries(from, max).map_err(|e| e.to_string())
     }
     fn balance(&self) -> Result<Option<Balance>, String> {
         self.0.balance().map_err(|e| e.to_string())
-    }
-    fn keeps_scrubs(&self) -> bool {
-        true
     }
     fn scrubs(&self) -> Result<Option<ScrubRecord>, String> {
         self.0.scrubs().map_err(|e| e.to_string())

@@ -1,7 +1,7 @@
 //! A mount's new process takes over from the session of the previous one. `docs/design/kernel.md` describes the steps.
 
+use crate::Use;
 use crate::locks::Lock;
-use crate::{Appended, Use};
 use holdfast_objstore_proto::meta::Attr;
 use holdfast_objstore_proto::{InodeId, SessionId};
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,7 @@ pub struct Takeover {
     /// The inodes that the kernel may still cache. The use applies only if this leader does not know the predecessor's delegations.
     pub inodes: Vec<(InodeId, Use)>,
     /// The inodes whose writes the predecessor may have lost.
-    pub lost: Appended<Vec<InodeId>>,
+    pub lost: Vec<InodeId>,
 }
 
 /// The delegations that the new session now has, with their stamps and with attributes as for `Meta::acquire`.

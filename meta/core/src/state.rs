@@ -4,6 +4,7 @@ pub(crate) mod clock;
 pub mod dump;
 pub(crate) mod fail;
 pub(crate) mod families;
+pub(crate) mod feature;
 pub(crate) mod initialise;
 pub(crate) mod keys;
 pub mod kv;

@@ -159,8 +159,7 @@ impl<'a> Pass<'a> {
 
         let possible = Possible::on(&members);
         let next = shared.records.next_stripe().ok();
-        let may_record =
-            layout.down.is_empty() && census.discounted.is_empty() && shared.records.keeps_scans() && !shared.records.may_be_old();
+        let may_record = layout.down.is_empty() && census.discounted.is_empty() && !shared.records.may_be_old();
 
         let mut s = shared.walks.state.lock();
         let has_just_recorded = s.is_quiet && s.recorded_at.is_some_and(|at| at.elapsed() < RECORD_PAUSE);
@@ -377,7 +376,7 @@ impl<'a> Pass<'a> {
         let shared = self.shared;
         self.recording.take_if(|recording| recording.members != shared.members());
         let is_mostly_bare = records - summary.stripes >= summary.stripes.max(SUMMARISED_RECORDS_MIN);
-        if is_mostly_bare && self.recording.is_some() && shared.records.lists_sharded() {
+        if is_mostly_bare && self.recording.is_some() {
             self.store(ScanResult::Sharded(summary.first)).await;
         }
         if !is_sound || records < SUMMARISED_RECORDS_MIN || self.recording.is_none() {

@@ -113,8 +113,7 @@ impl Shared {
     }
 
     async fn store_balance(&self, balance: Balance) {
-        if self.records.keeps_scans()
-            && self.records.count() >= self.config.large_table_stripes
+        if self.records.count() >= self.config.large_table_stripes
             && let Err(why) = self.records.record_scan(ScanResult::Balance(balance)).await
         {
             self.workers.rebalance.fail(&why);

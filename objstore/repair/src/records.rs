@@ -72,17 +72,9 @@ pub trait Records: Send + Sync + 'static {
     fn count(&self) -> u64;
     /// The next id to be granted.
     fn next_stripe(&self) -> Result<StripeId, Failure>;
-    /// Whether the format level allows [`Records::record_scan`].
-    fn keeps_scans(&self) -> bool;
-    /// Whether it also allows [`ScanResult::Sharded`].
-    fn lists_sharded(&self) -> bool {
-        false
-    }
     /// In order, from the span that starts at `from`, at most `max`. Each matches the present records of its span.
     fn summaries(&self, from: StripeId, max: usize) -> Result<Vec<SpanSummary>, Failure>;
     fn balance(&self) -> Result<Option<Balance>, Failure>;
-    /// Whether the format level allows [`ScanResult::Scrubs`], and lets OSDs scrub their own devices.
-    fn keeps_scrubs(&self) -> bool;
     fn scrubs(&self) -> Result<Option<ScrubRecord>, Failure>;
     /// Durable on return. Idempotent and cancel-safe.
     fn record_scan(&self, result: ScanResult) -> BoxFuture<'_, Result<(), Failure>>;

@@ -102,7 +102,7 @@ impl Repair {
         CopyPace(self.shared.pace.clone())
     }
 
-    /// `clock` dates scrubs and numbers tasks; `store` keeps their progress below format level 5.
+    /// `clock` dates scrubs and numbers tasks; `store` has their state until the metadata has one.
     pub fn new(
         objects: Arc<dyn Upkeep>,
         records: Arc<dyn Records>,

@@ -71,7 +71,7 @@ impl Shared {
     async fn run_scrubs(&self) {
         loop {
             let osds: Vec<OsdId> = self.objects.standing().iter().map(|s| s.osd).collect();
-            let by_device = (self.records.keeps_scrubs() && !osds.contains(&OsdId::EXTERNAL)).then_some(&osds[..]);
+            let by_device = (!osds.contains(&OsdId::EXTERNAL)).then_some(&osds[..]);
             let Some((running, is_by_device)) = self.scrub.begin(&self.config, by_device) else {
                 self.between_scrubs().await;
                 continue;
@@ -129,14 +129,9 @@ impl Shared {
         let mut record = self.scrub.record();
         change(&mut record);
         if record != *saved {
-            if self.records.keeps_scrubs() {
-                match timeout(SAVE_TIMEOUT, self.records.record_scan(ScanResult::Scrubs(Box::new(record.clone())))).await {
-                    Ok(Ok(())) => *saved = record,
-                    failed => tracing::debug!("the scrub progress is saved later: {failed:?}"),
-                }
-            } else {
-                self.scrub.file.keep(&ScrubState::from(&record));
-                *saved = record;
+            match timeout(SAVE_TIMEOUT, self.records.record_scan(ScanResult::Scrubs(Box::new(record.clone())))).await {
+                Ok(Ok(())) => *saved = record,
+                failed => tracing::debug!("the scrub progress is saved later: {failed:?}"),
             }
         }
         self.scrub.update(change);

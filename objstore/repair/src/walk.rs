@@ -300,7 +300,7 @@ impl Shared {
         let walk = self.walks.state();
         let has_rested = !walk.under_way && !walk.is_quiet && walk.ended_at.is_some_and(|at| at.elapsed() >= SUMMARISE_AFTER);
         let has_grown = || self.records.count() >= walk.total + SPAN_IDS || self.records.next_stripe().ok() != walk.next_stripe;
-        has_rested && self.records.keeps_scans() && has_grown() && self.layout().down.is_empty()
+        has_rested && has_grown() && self.layout().down.is_empty()
     }
 
     /// Whether stranded stripes may have been deleted since they were counted.

@@ -13,20 +13,6 @@ use std::sync::Arc;
 pub struct Protocol(pub u16);
 
 impl Protocol {
-    /// The messages of release `1b00535`.
-    pub const V1: Protocol = Protocol(1);
-    /// Format level 3 guarantees this version.
-    pub const V2: Protocol = Protocol(2);
-    /// The messages of release 0.3.0. Format level 4 guarantees this version.
-    pub const V3: Protocol = Protocol(3);
-    /// The messages of release 0.4.0. Format level 5 guarantees this version.
-    pub const V4: Protocol = Protocol(4);
-    /// The messages of release 0.5.0. Format level 6 guarantees this version.
-    pub const V5: Protocol = Protocol(5);
-    /// The messages of release 0.6.0. Format level 7 guarantees this version.
-    pub const V6: Protocol = Protocol(6);
-    /// The messages of release 0.7.0. Format level 8 guarantees this version.
-    pub const V7: Protocol = Protocol(7);
     /// The messages of release 0.8.0. Format level 9 guarantees this version.
     pub const V8: Protocol = Protocol(8);
     /// The messages of release 0.9.0. Format level 10 guarantees this version.
@@ -52,16 +38,6 @@ impl Release {
             newest_level: FormatLevel::NEWEST.0,
             name: Version::current().name(),
         }
-    }
-
-    /// The only release that has a network protocol and does not introduce itself.
-    pub fn first_networked() -> Release {
-        Release { oldest_protocol: Protocol::V1, newest_protocol: Protocol::V1, newest_level: FormatLevel::V2.0, name: "1b00535".into() }
-    }
-
-    /// Release 0.2.1, as it introduces itself.
-    pub fn second_networked() -> Release {
-        Release { oldest_protocol: Protocol::V1, newest_protocol: Protocol::V2, newest_level: FormatLevel::V3.0, name: "0.2.0-dev".into() }
     }
 
     pub fn version(&self) -> Version<'_> {

@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The file beside the metadata's state that keeps how far a scrub is, below format level 5.
+/// The file beside the metadata database that dates the scrubs until the first of them begins.
 const SCRUB_FILE: &str = "scrub.json";
 /// Between two looks whether an OSD has failed.
 const WATCH_EVERY: Duration = Duration::from_secs(1);

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use holdfast_meta_client::locks::{Lock, LockOwner};
 use holdfast_meta_client::takeover::{INODES_MAX, Takeover};
-use holdfast_meta_client::{Appended, Grant, MetaError, Use};
+use holdfast_meta_client::{Grant, MetaError, Use};
 use holdfast_objstore_proto::meta::Kind;
 use holdfast_objstore_proto::{InodeId, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -162,7 +162,7 @@ impl Vfs {
             // A stopped mount refuses the pages that mappings have dirtied.
             damaged.extend(legacy.held.iter().filter(|(_, using)| **using == Use::Write).map(|(ino, _)| *ino));
         }
-        let takeover = Takeover { predecessor: legacy.session, locks: kept.clone(), inodes, lost: Appended(Vec::from_iter(damaged)) };
+        let takeover = Takeover { predecessor: legacy.session, locks: kept.clone(), inodes, lost: Vec::from_iter(damaged) };
         let taken = match (s.meta.take_over(takeover.clone()).await, rival) {
             (Err(MetaError::Stale), Some(predecessor)) => s.meta.take_over(Takeover { predecessor, ..takeover }).await,
             (taken, _) => taken,

@@ -35,11 +35,11 @@ pub use writes::files_changed;
 
 use crate::commands::bucket;
 use crate::state::fail::Done;
+use crate::state::feature::{Feature, Features};
 use crate::state::keys;
 use crate::state::record::{encode, load};
 use crate::state::tx::{Ctx, Tx};
 use crate::{KvRead, StateError, format_level};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::meta::Reply;
 use holdfast_objstore_proto::replication::ReplicationChange;

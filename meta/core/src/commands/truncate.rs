@@ -7,9 +7,9 @@
 use crate::commands::publish::check_number;
 use crate::files::contents::{self, Edited, Intent, file_to_change};
 use crate::state::fail::Done;
+use crate::state::feature::{Feature, Features};
 use crate::state::limits::FILE_BYTES_MAX;
 use crate::state::tx::{Ctx, Tx};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::ANY_NUMBER;
 use holdfast_objstore_proto::meta::{MetaError, Reply, TimeNs};

@@ -6,6 +6,7 @@
 use super::PERMIT;
 use crate::files::{orphan, paths, rules};
 use crate::state::fail::{Done, broken};
+use crate::state::feature::{Feature, Features};
 use crate::state::keys;
 use crate::state::record::{Body, CookieRecord, Dentry, Inode, encode, load};
 use crate::state::schema::FileKey;
@@ -14,7 +15,6 @@ use crate::tracking::finished;
 use crate::tracking::quota::links;
 use crate::tracking::usage::Charge;
 use crate::{KvRead, StateError, format_level};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Kind, MetaError, Name, TimeNs};
 

@@ -8,13 +8,13 @@
 use crate::files::dir;
 use crate::sessions::ids;
 use crate::state::fail::{Done, broken};
+use crate::state::feature::{Feature, Features};
 use crate::state::keys;
 use crate::state::kv::rows;
 use crate::state::record::{Body, CookieRecord, decode, encode, load};
 use crate::state::tx::Tx;
 use crate::tracking::snapshot::saved;
 use crate::{KvRead, StateError, format_level};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{MetaError, Name, Reply};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};

@@ -1,11 +1,12 @@
 //! S3 access keys in the replicated state, with one row per key and one per identity policy. No session can read or change them.
 
 use crate::state::fail::{Done, invalid};
+use crate::state::feature::{Feature, Features};
 use crate::state::keys;
 use crate::state::record::{decode, encode, load};
 use crate::state::tx::Tx;
 use crate::{KvRead, StateError, format_level};
-use holdfast_objstore_base::level::{Feature, FormatLevel};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::access::{AccessKey, KeyPolicy, KeyRows, StoredKey};
 use holdfast_objstore_proto::meta::{MetaError, Name, Reply};
 use serde::{Deserialize, Serialize};

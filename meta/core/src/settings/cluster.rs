@@ -4,12 +4,13 @@
 //! may rely on, so that publishing never decodes the map. A single-process cluster has none of these rows.
 
 use crate::state::fail::{Done, invalid, refused};
+use crate::state::feature::{Feature, Features};
 use crate::state::keys;
 use crate::state::record::{encode, load};
 use crate::state::tx::Tx;
 use crate::{KvRead, StateError, format_level};
 use bytes::Bytes;
-use holdfast_objstore_base::level::{Feature, FormatLevel};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::cluster::{ClusterMap, MapUpdate, OsdState, Secrets};
 use holdfast_objstore_proto::meta::Reply;
 use holdfast_objstore_proto::{OsdId, StripeMeta};

@@ -1,11 +1,11 @@
 //! The rows with the [`DiskRecord`] of each OSD.
 
 use crate::state::fail::{Done, invalid};
+use crate::state::feature::{Feature, Features};
 use crate::state::record::{decode, encode};
 use crate::state::tx::Tx;
 use crate::state::{keys, kv};
 use crate::{KvRead, StateError, format_level};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::disks::DiskRecord;
 use holdfast_objstore_proto::meta::Reply;

@@ -1,11 +1,11 @@
 //! The row with the leader's [`OutagePolicy`].
 
 use crate::state::fail::{Done, invalid};
+use crate::state::feature::{Feature, Features};
 use crate::state::keys;
 use crate::state::record::{encode, load};
 use crate::state::tx::Tx;
 use crate::{KvRead, StateError, format_level};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::Reply;
 use holdfast_objstore_proto::outage::OutagePolicy;
 

@@ -3,12 +3,12 @@
 use crate::files::xattr;
 use crate::settings::access_keys;
 use crate::state::fail::Done;
+use crate::state::feature::{Feature, Features};
 use crate::state::keys;
 use crate::state::record::{encode, load};
 use crate::state::tx::Tx;
 use crate::{KvRead, StateError, format_level};
 use bytes::Bytes;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::access::{S3Change, S3Settings};
 use holdfast_objstore_proto::meta::{MetaResult, Reply, XATTR_ENCRYPTED, Xattrs};

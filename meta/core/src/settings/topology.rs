@@ -2,11 +2,11 @@
 
 use crate::commands::bucket;
 use crate::state::fail::{Done, invalid};
+use crate::state::feature::{Feature, Features};
 use crate::state::keys;
 use crate::state::record::{encode, load};
 use crate::state::tx::Tx;
 use crate::{KvRead, StateError, cluster_map, format_level, incarnation};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::Reply;
 use holdfast_objstore_proto::topology::{CLASSED_BUCKETS_MAX, Topology, TopologyChange, zone_name};
 use std::collections::{BTreeMap, BTreeSet};

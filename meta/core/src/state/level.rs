@@ -3,11 +3,12 @@
 //! Only a logged command changes the level. Replay therefore applies every command at the level that it first ran at.
 
 use crate::state::fail::{Done, broken};
+use crate::state::feature::{Feature, Features};
 use crate::state::keys;
 use crate::state::tx::Tx;
 use crate::{KvRead, StateError};
 use bytes::Bytes;
-use holdfast_objstore_base::level::{Feature, FormatLevel};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{MetaError, Reply};
 
 const MAGIC: [u8; 4] = *b"HFMS";

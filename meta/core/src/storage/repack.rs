@@ -7,6 +7,7 @@
 use crate::commands::bucket;
 use crate::commands::bucket::shared::Keepers;
 use crate::state::fail::{Done, invalid};
+use crate::state::feature::{Feature, Features};
 use crate::state::keys;
 use crate::state::kv::rows;
 use crate::state::limits::{EXTENTS_MAX, PACK_MEMBERS_MAX};
@@ -14,7 +15,6 @@ use crate::state::record::{Small, Stats, StripeRecord, decode, encode, load};
 use crate::state::tx::{Ctx, Tx};
 use crate::storage::{hold, packs};
 use crate::{KvRead, StateError, format_level};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Home, RepackChange, Reply, TimeNs};
 use holdfast_objstore_proto::stripe::{COPIES_BYTES_MAX, full_stripe_bytes};
 use holdfast_objstore_proto::{BucketId, Code, StripeId, StripeMeta};

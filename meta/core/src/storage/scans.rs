@@ -5,12 +5,12 @@
 //! From level 5, packing a stripe deletes the summary too, so that the next scan has the span [listed](crate::storage::sharded).
 
 use crate::state::fail::{Done, broken, invalid};
+use crate::state::feature::{Feature, Features};
 use crate::state::keys;
 use crate::state::record::{StripeRecord, decode, encode, load};
 use crate::state::tx::Tx;
 use crate::storage::sharded;
 use crate::{KvRead, StateError, format_level};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{MetaError, Reply};
 use holdfast_objstore_proto::scan::{Balance, CompactionCursor, ScanResult, SpanSummary, first_of, stripe_digest};
 use holdfast_objstore_proto::scrub::ScrubRecord;

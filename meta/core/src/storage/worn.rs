@@ -3,11 +3,11 @@
 //! The list is a hint: it lacks short stripes, members of packs and what was overwritten below format level 5, and other files may use a
 //! listed stripe. A row is written once, when its stripe crosses the threshold, and goes with the stripe's shards.
 
+use crate::state::feature::{Feature, Features};
 use crate::state::keys;
 use crate::state::record::{StripeRecord, encode};
 use crate::state::tx::Tx;
 use crate::{KvRead, StateError, format_level};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::Home;
 use holdfast_objstore_proto::{InodeId, StripeMeta};
 use serde::{Deserialize, Serialize};

@@ -25,9 +25,9 @@ pub use webhooks::{webhook, webhooks};
 
 use crate::format_level;
 use crate::state::fail::{Done, invalid};
+use crate::state::feature::{Feature, Features};
 use crate::state::keys;
 use crate::state::tx::{Ctx, Tx};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::events::EventChange;
 use holdfast_objstore_proto::meta::{Reply, Shape};

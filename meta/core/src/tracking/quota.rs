@@ -19,13 +19,14 @@ use crate::commands::{bucket, object};
 use crate::files::dir;
 use crate::sessions::ids;
 use crate::state::fail::{Done, Fail, invalid, split};
+use crate::state::feature::{Feature, Features};
 use crate::state::limits::{PROJECTS_MAX, TARGET_BYTES_MAX};
 use crate::state::record::{Body, BucketRecord, Inode, encode};
 use crate::state::tx::{Ctx, Tx};
 use crate::state::{keys, level};
 use crate::tracking::usage::{Enforced, census, put_account};
 use crate::{KvRead, StateError, format_level};
-use holdfast_objstore_base::level::{Feature, FormatLevel};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{
     Command, Kind, Limits, MetaError, Name, ProjectId, QuotaChange, Reply, Shape, VersionChange, Versioning,
 };

@@ -44,7 +44,7 @@ pub struct ScrubStatus {
     pub pending_osds: Vec<OsdId>,
 }
 
-/// Keeps the progress on this node while the format level has no place for it in the metadata. It may block briefly.
+/// Keeps the state on this node until the first scrub stores it in the metadata. It may block briefly.
 pub trait ScrubStore: Send + Sync + 'static {
     fn load(&self) -> Option<ScrubState>;
     /// The store reports a failure itself. A restart then repeats more.

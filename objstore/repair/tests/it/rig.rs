@@ -51,12 +51,9 @@ pub struct Map {
     pub more_buckets: AtomicU32,
     /// Records of stripes and buckets that were read.
     pub reads: AtomicU64,
-    /// The format level allows summaries. A test that changes a record removes the summary of its span.
-    pub keeps_scans: AtomicBool,
+    /// A test that changes a record removes the summary of its span.
     pub summaries: Mutex<BTreeMap<StripeId, SpanSummary>>,
     pub balance: Mutex<Option<Balance>>,
-    /// Scrubs then go by stripe, and keep their progress in [`Kept`].
-    pub is_below_level_5: AtomicBool,
     pub scrubs: Mutex<Option<ScrubRecord>>,
 }
 
@@ -121,27 +118,21 @@ impl Records for Map {
     fn next_stripe(&self) -> Result<StripeId, String> {
         Ok(StripeId { incarnation: 1, group: 0, counter: 1 << 40 })
     }
-    fn keeps_scans(&self) -> bool {
-        self.keeps_scans.load(Ordering::Relaxed)
-    }
     fn summaries(&self, from: StripeId, max: usize) -> Result<Vec<SpanSummary>, String> {
         Ok(self.summaries.lock().range(from..).take(max).map(|(_, summary)| *summary).collect())
     }
     fn balance(&self) -> Result<Option<Balance>, String> {
         Ok(self.balance.lock().clone())
     }
-    fn keeps_scrubs(&self) -> bool {
-        !self.is_below_level_5.load(Ordering::Relaxed)
-    }
     fn scrubs(&self) -> Result<Option<ScrubRecord>, String> {
         Ok(self.scrubs.lock().clone())
     }
     fn record_scan(&self, result: ScanResult) -> BoxFuture<'_, Result<(), String>> {
-        assert!(if matches!(result, ScanResult::Scrubs(_)) { self.keeps_scrubs() } else { self.keeps_scans() });
         match result {
             ScanResult::Span(summary) => _ = self.summaries.lock().insert(summary.first, summary),
             ScanResult::Balance(balance) => *self.balance.lock() = Some(balance),
             ScanResult::Scrubs(scrubs) => *self.scrubs.lock() = Some(*scrubs),
+            ScanResult::Sharded(_) => {}
             other => unreachable!("{other:?}"),
         }
         Box::pin(async { Ok(()) })

@@ -113,7 +113,6 @@ struct Site {
 impl Site {
     fn new(osds: u16, counters: impl Iterator<Item = u64>) -> Site {
         let (map, listed) = (Arc::new(Map::default()), Arc::new(AtomicU64::new(0)));
-        map.keeps_scans.store(true, Ordering::Relaxed);
         let osds = (0..osds).map(|osd| Arc::new(Index { osd, listed: listed.clone(), ..Index::default() })).collect();
         let site = Site { map, osds, listed, leader: None };
         counters.for_each(|counter| site.publish(counter));
@@ -200,17 +199,6 @@ async fn an_election_and_a_short_restart_read_no_more_on_a_larger_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn below_level_3_every_leader_reads_all_records() {
-    let mut site = Site::new(3, 0..SPAN_IDS);
-    site.map.keeps_scans.store(false, Ordering::Relaxed);
-    for _ in 0..2 {
-        site.elect(Config::default()).await;
-        site.assert_checked();
-        assert!(site.cost().0 >= SPAN_IDS);
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_new_leader_reads_only_the_spans_that_differ_and_finds_what_is_wrong_in_them() {
     // Spans 2 and 6 have no records.
     let mut site = Site::new(3, (0..9 * SPAN_IDS).step_by(4).filter(|counter| counter / SPAN_IDS % 4 != 2));
@@ -280,7 +268,6 @@ async fn a_new_leader_does_not_search_again_for_moves_that_are_impossible() {
 #[tokio::test(start_paused = true)]
 async fn after_a_further_failure_a_scan_continues_in_its_span_and_wraps_around() {
     let mut site = Site::new(6, (0..8 * SPAN_IDS).step_by(5));
-    site.map.keeps_scans.store(false, Ordering::Relaxed);
     let (repair, total) = (site.elect(Config::default()).await, site.map.stripes.lock().len() as u64);
 
     let read = || repair.metrics().scanned_records.get();

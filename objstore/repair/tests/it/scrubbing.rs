@@ -4,6 +4,7 @@ use crate::rig::{Rig, quick};
 use holdfast_objstore_base::checksum::block_crcs;
 use holdfast_objstore_client::{Objects, ShardFault};
 use holdfast_objstore_proto::OsdId;
+use holdfast_objstore_proto::scrub::{Running, ScrubRecord};
 use holdfast_objstore_proto::shard::{ShardHead, ShardPut, ShardService};
 use holdfast_objstore_repair::{Config, Depth, Harm};
 use std::sync::atomic::Ordering;
@@ -36,14 +37,7 @@ fn device_reads(rig: &Rig) -> u64 {
 
 #[tokio::test(start_paused = true)]
 async fn a_deep_scrub_finds_bit_rot_and_it_is_repaired() {
-    for is_below_level_5 in [false, true] {
-        let rig = Rig::new(6).await;
-        rig.map.is_below_level_5.store(is_below_level_5, Ordering::Relaxed);
-        rot_is_repaired(rig).await;
-    }
-}
-
-async fn rot_is_repaired(mut rig: Rig) {
+    let mut rig = Rig::new(6).await;
     rig.fill(25, 100_000).await;
     rig.repair.start();
     rig.settled().await;
@@ -115,21 +109,19 @@ async fn nothing_is_deleted_while_the_records_may_be_old() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_scrub_goes_on_where_it_stopped() {
+async fn a_stored_scrub_by_stripe_goes_on_where_it_stopped() {
     let mut rig = Rig::new(6).await;
-    rig.map.is_below_level_5.store(true, Ordering::Relaxed);
     rig.fill(40, 100_000).await;
     rig.throttle(Duration::from_millis(20));
+    let running = Running { depth: Depth::Deep, started_ns: 0, after: None, stripes: 0, bytes: 0, faults: 0 };
+    *rig.map.scrubs.lock() = Some(ScrubRecord { running: Some(running), ..ScrubRecord::default() });
+    rig.restart_repair().await;
     rig.repair.start();
-    rig.settled().await;
-    rig.repair.scrub(Depth::Deep);
     let part = || rig.repair.scrub_status().state.running.is_some_and(|r| r.stripes > 0);
     rig.until("part of it", part).await;
     rig.restart_repair().await;
     let kept = rig.repair.scrub_status().state.running.expect("it was half way");
     assert!(kept.stripes >= 7 && kept.after.is_some(), "{kept:?}");
-    // It keeps its method when the level is raised.
-    rig.map.is_below_level_5.store(false, Ordering::Relaxed);
     rig.repair.start();
     rig.until("scrubbed", || rig.repair.scrub_status().state.deep.is_some()).await;
     assert_eq!(rig.repair.scrub_status().state.deep.unwrap().stripes, 40, "each stripe once");

@@ -5,6 +5,7 @@
 
 use super::{clone, deletion, rename};
 use crate::state::fail::{Done, Fail, broken, invalid};
+use crate::state::feature::{Feature, Features};
 use crate::state::kv::rows;
 use crate::state::limits::BUCKET_JOBS_MAX;
 use crate::state::record::{decode, encode, load};
@@ -13,7 +14,6 @@ use crate::state::{keys, level};
 use crate::tracking::snapshot::Snapshot;
 use crate::tracking::usage;
 use crate::{KvRead, StateError};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{BucketChange, MetaError, Name, ProjectId, Reply, Shape, TimeNs};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};

@@ -5,6 +5,7 @@ use crate::commands::bucket;
 use crate::files::{chunk, contents, dir, map, rules, xattr};
 use crate::sessions::ids;
 use crate::state::fail::{Done, broken, invalid};
+use crate::state::feature::{Feature, Features};
 use crate::state::limits::{COPY_BYTES_MAX, EXTENTS_MAX, FILE_BYTES_MAX};
 use crate::state::record::{Body, BucketRecord, Inode, encode};
 use crate::state::tx::{Ctx, Tx};
@@ -13,7 +14,6 @@ use crate::storage::stripes::{self, Claimed, Net};
 use crate::tracking::snapshot::reads::of_inode;
 use crate::tracking::versions;
 use crate::tracking::versions::tree::directories;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::access::DEFAULT_UMASK;
 use holdfast_objstore_proto::meta::{
     CHUNK_BYTES, Condition, Extent, Kind, LOCK_HEADER, MetaError, Name, ObjectInfo, Owner, PutObject, RESTORE_HEADER, Reply,

@@ -2,11 +2,11 @@
 
 use super::{Replica, replica};
 use crate::state::fail::Done;
+use crate::state::feature::{Feature, Features};
 use crate::state::keys;
 use crate::state::record::{encode, load};
 use crate::state::tx::{Ctx, Tx};
 use crate::{KvRead, StateError, format_level};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::BucketId;
 use serde::{Deserialize, Serialize};
 

@@ -2,9 +2,9 @@
 
 use super::{Replica, points};
 use crate::state::fail::Done;
+use crate::state::feature::{Feature, Features};
 use crate::tracking::usage;
 use crate::{KvRead, StateError, format_level};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Amount, MetaError, ProjectId};
 
 pub(super) struct Quota {

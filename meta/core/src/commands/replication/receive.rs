@@ -13,6 +13,7 @@ use crate::files::map::{self, CHUNK};
 use crate::files::{chunk, dir, rules, xattr};
 use crate::sessions::ids;
 use crate::state::fail::{Done, Fail, invalid};
+use crate::state::feature::{Feature, Features};
 use crate::state::keys;
 use crate::state::limits::{FILE_BYTES_MAX, INFO_BYTES_MAX, PARTS_MAX};
 use crate::state::record::{Body, Inode, Piece, encode, load};
@@ -220,8 +221,7 @@ impl Receiver {
             Body::Fifo | Body::Socket | Body::CharDev | Body::BlockDev => {}
         }
         (inode.mode, inode.uid, inode.gid, inode.rdev) = (mode & 0o7777, uid, gid, checked.rdev);
-        inode.marks.is_incomplete =
-            mode & super::files::INCOMPLETE != 0 && crate::format_level(tx)?.has(holdfast_objstore_base::level::Feature::TreeHistory);
+        inode.marks.is_incomplete = mode & super::files::INCOMPLETE != 0 && crate::format_level(tx)?.has(Feature::TreeHistory);
         [inode.atime, inode.mtime, inode.ctime, inode.btime] = state.times;
         inode.change += 1;
 
@@ -286,7 +286,7 @@ impl Receiver {
 
     /// What a file of the working tree has in these ranges of a chunk.
     fn pieces_of(&self, tx: &Tx, file: FileId, chunk: u32, ranges: &[Range<u32>]) -> Done<Vec<Piece>> {
-        crate::format_level(tx)?.require(holdfast_objstore_base::level::Feature::SharedVersions)?;
+        crate::format_level(tx)?.require(Feature::SharedVersions)?;
         let (ino, inode) = self.known(tx, file)?;
         let all = if inode.kind() == Kind::File && are_ordered(ranges) { map_in(tx, ino, &inode, chunk)? } else { Vec::new() };
         let pieces = Vec::from_iter(ranges.iter().flat_map(|range| map::within(&all, range.start, range.end)));

@@ -5,6 +5,7 @@ use super::{Site, Traffic, bucket_key};
 use crate::commands::bucket;
 use crate::files::{dir, xattr};
 use crate::state::fail::{Done, invalid, split};
+use crate::state::feature::{Feature, Features};
 use crate::state::keys;
 use crate::state::kv::rows;
 use crate::state::record::{decode, encode, load};
@@ -14,7 +15,6 @@ use crate::tracking::snapshot::Snapshot;
 use crate::tracking::snapshot::view::View;
 use crate::tracking::versions::{self, Settings};
 use crate::{KvRead, StateError, format_level};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::access::CopiedKeys;
 use holdfast_objstore_proto::meta::{
     DAY_NS, Kind, MetaError, MetaResult, Name, ProtectionChange, Reply, TimeNs, XATTR_HIDDEN_PREFIX, Xattrs,

@@ -5,13 +5,13 @@
 
 use super::{list_member, open_pack, store_pack};
 use crate::state::fail::{Done, refused};
+use crate::state::feature::{Feature, Features};
 use crate::state::keys;
 use crate::state::limits::PACK_MEMBERS_MAX;
 use crate::state::record::{Packed, StripeRecord, decode, load};
 use crate::state::tx::{Ctx, Tx};
 use crate::storage::stripes::{self, Claim, Claimed, Net};
 use crate::{KvRead, format_level};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Extent, Home, Publish};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{BucketId, StripeId, StripeMeta};

@@ -5,12 +5,12 @@
 use super::log::{self, NewEvent};
 use crate::commands::object;
 use crate::state::fail::{Done, split};
+use crate::state::feature::{Feature, Features};
 use crate::state::tx::{Ctx, Tx};
 use crate::tracking::finished::Watched;
 use crate::tracking::versions::History;
 use crate::tracking::versions::tree::directories;
 use crate::{KvRead, StateError, format_level};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::events::Action;
 use holdfast_objstore_proto::meta::{Kind, Name, VersionId};

@@ -2,11 +2,11 @@
 
 use super::{Stored, log, webhooks};
 use crate::state::fail::{Done, invalid};
+use crate::state::feature::{Feature, Features};
 use crate::state::keys;
 use crate::state::record::{encode, load};
 use crate::state::tx::{Ctx, Tx};
 use crate::{KvRead, StateError, format_level};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::events::{Progress, RULES_BYTES_MAX, RULES_MAX, Rule};
 use serde::{Deserialize, Serialize};

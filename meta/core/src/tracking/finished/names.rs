@@ -5,12 +5,12 @@ use super::{PathChange, QUIET_NS, Unfinished, Watched, What, report};
 use crate::StateError;
 use crate::files::{dir, paths};
 use crate::state::fail::Done;
+use crate::state::feature::{Feature, Features};
 use crate::state::record::{Dentry, Inode, encode};
 use crate::state::tx::{Ctx, Tx};
 use crate::state::{keys, level};
 use crate::tracking::versions::Leaving;
 use crate::tracking::versions::tree::{self, Recording, Removal, openings, records};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Kind, Name};
 use holdfast_objstore_proto::{BucketId, InodeId};
 

@@ -5,6 +5,7 @@
 use super::{PathChange, Watched, What, report};
 use crate::commands::object;
 use crate::state::fail::Done;
+use crate::state::feature::{Feature, Features};
 use crate::state::keys;
 use crate::state::kv::rows;
 use crate::state::record::{Dentry, decode, encode, load};
@@ -13,7 +14,6 @@ use crate::tracking::events::{is_recording, record_left_with_directory};
 use crate::tracking::versions::Leaving;
 use crate::tracking::versions::tree::{self, Removal, records};
 use crate::{KvRead, StateError, format_level, read};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::meta::{HISTORY_ITEMS_MAX, Kind, Name, Reply, TimeNs};
 use serde::{Deserialize, Serialize};

@@ -5,13 +5,13 @@
 
 use crate::files::dir;
 use crate::state::fail::{Done, invalid};
+use crate::state::feature::{Feature, Features};
 use crate::state::keys;
 use crate::state::limits::REAP_ORPHANS_MAX;
 use crate::state::record::{Inode, load};
 use crate::state::tx::Tx;
 use crate::tracking::usage::Charge;
 use crate::{KvRead, StateError, format_level};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{AccountId, QuotaOwner};
 use holdfast_objstore_proto::{BucketId, InodeId};
 

@@ -6,6 +6,7 @@
 use crate::commands::{bucket, object, replication};
 use crate::files::{dir, rules};
 use crate::state::fail::{Done, broken, invalid, split};
+use crate::state::feature::{Feature, Features};
 use crate::state::record::{Record, decode, encode, load};
 use crate::state::tx::{Ctx, Tx};
 use crate::state::{keys, kv};
@@ -13,7 +14,6 @@ use crate::tracking::usage::census::STEP_ROWS;
 use crate::tracking::usage::owners::{OwnerUsage, Progress};
 use crate::tracking::usage::{self, Account, account, put_account};
 use crate::{KvRead, StateError, format_level};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::meta::{
     Kind, Limits, MetaError, Name, OWNER_QUOTAS_MAX, Owner, OwnerLimits, OwnersView, ProjectId, QuotaOwner, QuotaTarget, Reply, Usage,

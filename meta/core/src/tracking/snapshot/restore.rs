@@ -6,6 +6,7 @@ use super::view::View;
 use crate::files::{chunk, contents, dir, orphan, rules, xattr};
 use crate::sessions::ids;
 use crate::state::fail::{Done, Fail, invalid};
+use crate::state::feature::{Feature, Features};
 use crate::state::limits::{KEY_BYTES_MAX, LINKS_MAX, RANGE_CHUNKS_MAX, RANGE_EXTENTS_MAX};
 use crate::state::record::{Body, Dentry, Inode, Piece, decode, encode};
 use crate::state::tx::{Ctx, Tx};
@@ -14,7 +15,6 @@ use crate::storage::stripes::{self, Net};
 use crate::tracking::{quota, versions};
 use crate::{KvRead, StateError};
 use bytes::Bytes;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{
     Bucket, CurrentExpiry, InodeFlags, Kind, MetaError, MetaResult, Name, ObjectInfo, Reply, RestoreStep, RestoredName, SetXattr, Shape,
     TimeNs, Versioning, Xattrs,

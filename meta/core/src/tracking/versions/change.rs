@@ -5,10 +5,10 @@ use crate::commands::bucket;
 use crate::commands::object::{self, check_condition, etag_of};
 use crate::files::dir;
 use crate::state::fail::{Done, invalid};
+use crate::state::feature::{Feature, Features};
 use crate::state::record::{BucketRecord, Inode, encode};
 use crate::state::tx::{Ctx, Tx};
 use crate::state::{keys, level};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{
     Condition, InodeFlags, LOCK_HEADER, MetaError, Name, ObjectInfo, ObjectLock, Reply, RestoredName, Shape, VersionChange, VersionId,
     Versioning,

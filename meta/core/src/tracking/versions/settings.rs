@@ -3,12 +3,12 @@
 use super::{lifecycle, lock, trusted_time};
 use crate::commands::bucket;
 use crate::state::fail::{Done, broken};
+use crate::state::feature::{Feature, Features};
 use crate::state::keys;
 use crate::state::record::{encode, load};
 use crate::state::tx::{Ctx, Tx};
 use crate::tracking::finished::walk::{self, Purpose};
 use crate::{KvRead, StateError, format_level};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::meta::{DefaultRetention, MetaError, ProtectionChange, Reply, Shape, TimeNs, Versioning};
 use serde::{Deserialize, Serialize};

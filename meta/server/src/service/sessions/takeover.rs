@@ -65,7 +65,7 @@ impl Core {
         if !predecessor.end() {
             return Err(MetaError::Stale);
         }
-        self.report_loss(&predecessor, takeover.lost.0.clone(), Afterwards::Inherited).await;
+        self.report_loss(&predecessor, takeover.lost.clone(), Afterwards::Inherited).await;
         self.propose_own(Command::Evict { session: predecessor.id }).await.inspect_err(|e| self.end_failed(&predecessor, e))?;
 
         let inherited = self.locks.pass_on(predecessor.id, !is_unreclaimed, heir, &takeover.locks).and_then(|()| {

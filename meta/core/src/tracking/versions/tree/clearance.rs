@@ -9,10 +9,11 @@ use super::openings;
 use super::records::{self, Stay};
 use crate::files::dir;
 use crate::state::fail::Done;
+use crate::state::feature::{Feature, Features};
 use crate::state::record::BucketRecord;
 use crate::tracking::versions::{History, Version};
 use crate::{KvRead, format_level};
-use holdfast_objstore_base::level::{Feature, FormatLevel};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{Grantee, Kind, MetaError, TimeNs, User, VersionChange};
 use holdfast_objstore_proto::{BucketId, InodeId};
 

@@ -6,11 +6,11 @@
 use super::sharing::{version_row, version_rows};
 use crate::files::dir;
 use crate::state::fail::Done;
+use crate::state::feature::{Feature, Features};
 use crate::state::record::Inode;
 use crate::state::tx::Tx;
 use crate::tracking::usage;
 use crate::{KvRead, format_level};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Name, ProjectId};
 use holdfast_objstore_proto::{BucketId, InodeId};
 

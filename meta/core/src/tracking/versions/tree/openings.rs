@@ -5,13 +5,13 @@
 
 use super::access::{Access, READ, SEARCH};
 use crate::state::fail::Done;
+use crate::state::feature::{Feature, Features};
 use crate::state::keys;
 use crate::state::record::{Inode, encode, load};
 use crate::state::tx::{Ctx, Tx};
 use crate::tracking::finished::Watched;
 use crate::tracking::versions::{History, Settings, Version};
 use crate::{KvRead, StateError, format_level};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::TimeNs;
 use holdfast_objstore_proto::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};

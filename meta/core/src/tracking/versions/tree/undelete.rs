@@ -12,13 +12,13 @@ use crate::commands::object::{self, Spot};
 use crate::files::{dir, rules, xattr};
 use crate::sessions::ids;
 use crate::state::fail::{Done, broken};
+use crate::state::feature::{Feature, Features};
 use crate::state::record::{Body, Inode};
 use crate::state::tx::{Ctx, Tx};
 use crate::state::{keys, level};
 use crate::tracking::finished::Watched;
 use crate::tracking::quota;
 use crate::tracking::versions::{History, Version};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{ACL_HEADER, InodeFlags, Kind, MetaError, Name, Owner, Selection, TimeNs, XATTR_CAPABILITY};
 
