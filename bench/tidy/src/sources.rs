@@ -58,11 +58,17 @@ fn shipped_code_does_not_unwrap() {
 #[test]
 fn only_replay_and_the_migration_know_the_levels_below_9() {
     let may_know = |path: &str| path.starts_with("meta/core/") || path.contains("/migrate") || path == "objstore/base/src/level.rs";
-    // They make the rows of an earlier release, or start from the empty database.
-    let make_old_rows = ["meta/server/src/service/tests/undelete/team.rs", "meta/server/src/service/tests/transfer.rs"];
+    let exempt = [
+        // A cluster file without a level is of the first release.
+        "objstore/host/src/layout/file.rs",
+        // These tests make the rows of an earlier release, or start from the empty database.
+        "meta/server/src/service/tests/level.rs",
+        "meta/server/src/service/tests/transfer.rs",
+        "meta/server/src/service/tests/undelete/team.rs",
+    ];
     let old_levels = Vec::from_iter((1..9).flat_map(|level| [format!("FormatLevel::V{level}"), format!("FormatLevel({level}")]));
 
-    for (path, text) in sources().filter(|(path, _)| !may_know(path) && !make_old_rows.contains(&path.as_str())) {
+    for (path, text) in sources().filter(|(path, _)| !may_know(path) && !exempt.contains(&path.as_str())) {
         for (n, line) in text.lines().enumerate() {
             let mut rests = old_levels.iter().flat_map(|level| line.split(level.as_str()).skip(1));
             assert!(rests.all(|rest| rest.starts_with(|c: char| c.is_ascii_digit())), "{path}:{}: {line}", n + 1);

@@ -1,7 +1,6 @@
 //! How background work and clients share slow disks. All times are simulated, so they are exact counts.
 
 use super::*;
-use holdfast_objstore_repair::Depth;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
