@@ -163,7 +163,7 @@ async fn add_to_process(data: &Path, new: NewMount, background: bool) -> anyhow:
     if has_ended {
         return Ok(());
     }
-    signals.stop(Ok(()), &[point], || false, async { client.call(MountCommand::Remove(added.id)).await.map(drop) }).await
+    signals.stop(Ok(()), &[point], Default::default(), async { client.call(MountCommand::Remove(added.id)).await.map(drop) }).await
 }
 
 /// The mount keeps its id when the supervisor with this socket replaces the process.

@@ -555,6 +555,7 @@ impl Server {
 }
 
 /// The mounts of a process that is stopping. It keeps none of them alive.
+#[derive(Default)]
 pub struct Stopping(Vec<Weak<Vfs>>);
 
 impl Stopping {

@@ -130,7 +130,7 @@ fn plan(service: &Service, entry: &BucketEntry, code: Result<Code>, new_webhooks
 
     entry.check(shape).map_err(|why| Kind::Invalid.because(why))?;
     steps.extend(entry.quotas.iter().filter(|quota| !current.quotas.contains(quota)).cloned().map(Step::Quota));
-    steps.extend(plan_owner_quotas(service, entry, &current)?);
+    steps.extend(plan_owner_quotas(entry, &current)?);
     steps.extend(entry.schedules.iter().filter(|schedule| !current.schedules.contains(schedule)).cloned().map(Step::Schedule));
     let changes = entry.s3.changes(&entry.name, &current.s3).map_err(|why| Kind::Invalid.because(format!("{why:.500}")))?;
     steps.extend(changes.into_iter().map(|(setting, change)| Step::S3(setting, change)));
@@ -144,7 +144,7 @@ fn plan(service: &Service, entry: &BucketEntry, code: Result<Code>, new_webhooks
     Ok((steps, notes))
 }
 
-fn plan_owner_quotas(service: &Service, entry: &BucketEntry, current: &BucketEntry) -> Result<Option<Step>> {
+fn plan_owner_quotas(entry: &BucketEntry, current: &BucketEntry) -> Result<Option<Step>> {
     let mut limits = current.owner_limits()?;
     let mut changes = Vec::new();
     for (owner, wanted) in entry.owner_limits()? {
