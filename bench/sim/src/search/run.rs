@@ -44,7 +44,7 @@ const STEP_WAIT: Duration = Duration::from_secs(4);
 const WATCH_EVERY: Duration = Duration::from_millis(500);
 
 /// Without these, a check would pass because it never ran.
-const REQUIRED_EVENTS: [&str; 26] = [
+const REQUIRED_EVENTS: [&str; 27] = [
     "backups restored",
     "clusters filled with short writes",
     "clusters grown from one disk",

@@ -3,8 +3,9 @@
 use crate::rig::{BINDINGS, Rig, can_mount};
 use bytes::Bytes;
 use holdfast_fs_fuse::op::Handle;
-use holdfast_fs_fuse::reply::Opened;
-use holdfast_fs_fuse::{Answer, Attr, Context, Entry, Filesystem, MountOptions, NodeId, Notify, NotifyError, Op, Reply, flags, mount};
+use holdfast_fs_fuse::{
+    Answer, Attr, Context, Entry, Filesystem, MountOptions, NodeId, Notify, NotifyError, Op, Opened, Reply, flags, mount,
+};
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

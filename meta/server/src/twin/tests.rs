@@ -111,7 +111,9 @@ impl Rig {
         let end = Instant::now() + Duration::from_secs(120);
         let ready = |c: &Copy| c.whole && !c.side.ballast.lacks(BALLAST);
         // A ballast that still grows would consume the fault that a test injects next.
-        while self.twin.ballast().lacks(BALLAST) || self.twin.all().1.iter().filter(|c| ready(c)).count() < self.twin.count {
+        while self.twin.ballast().lacks(BALLAST)
+            || self.twin.all().1.iter().filter(|c| ready(c)).count() < self.twin.count.load(std::sync::atomic::Ordering::Relaxed)
+        {
             assert!(Instant::now() < end, "the copies were not made");
             self.write().unwrap();
         }

@@ -11,7 +11,6 @@ use holdfast_meta_client::remote::{RemoteConfig, RemoteMeta};
 use holdfast_meta_core::read::PathSearch;
 use holdfast_objstore_proto::meta::{Kind, MetaError};
 use holdfast_objstore_proto::{InodeId, SessionId};
-use holdfast_objstore_rpc::Network;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;

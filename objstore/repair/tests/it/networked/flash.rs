@@ -78,7 +78,7 @@ async fn flash_that_survives_fewer_failures_is_not_used() {
     let mut lab = Lab::new(&[3, 3, 3]).await;
     let repair = lab.repair().await;
     let client = lab.client.clone();
-    let obstacle = || client.flash_obstacle(CODE, Some(DeviceClass::Ssd), DeviceClass::Nvme);
+    let obstacle = || client.class_layout().flash_obstacle(CODE, Some(DeviceClass::Ssd), DeviceClass::Nvme);
 
     lab.use_flash(&repair, &FLASH, Some(DeviceClass::Ssd));
     assert_eq!(obstacle(), None);
