@@ -14,9 +14,7 @@ use holdfast_objstore_proto::gather::Part;
 use holdfast_objstore_proto::meta::WriteMode;
 use holdfast_objstore_proto::meta::*;
 use holdfast_objstore_proto::parity::{ParityPut, ParitySource};
-use holdfast_objstore_proto::shard::{
-    FlushToken, Hint, OsdRun, ShardDecode, ShardHead, ShardKey, ShardPull, ShardRebuild, Stamp, StripeBuild,
-};
+use holdfast_objstore_proto::shard::{FlushToken, Hint, OsdRun, ShardDecode, ShardHead, ShardKey, ShardPull, Stamp, StripeBuild};
 use holdfast_objstore_proto::{
     BucketId, Code, Codec, InodeId, OsdId, SessionEpoch, SessionId, StripeId, StripeMeta, StripeRange, UploadId,
 };
@@ -327,7 +325,7 @@ pub fn shard_ops(stripe: &Arc<StripeMeta>, target: &Target, home: &Target) -> Ve
         Op::Drop(Versions { run: OsdRun { log_id: 1, epoch: 1 }, shards: vec![(key, 1)] }),
         Op::Fence(vec![range]),
         Op::Retire { range, live: Vec::new(), stamp: Stamp::default() },
-        Op::Rebuild(ShardRebuild { stripe: stripe.clone(), head, readable: true, background: false }),
+        Op::Retired,
         Op::Decode(decode.clone()),
         Op::Pull(ShardPull { decode, decoder: None, background: false }),
         Op::Fetch { key, offset: 0, len: 4096 },

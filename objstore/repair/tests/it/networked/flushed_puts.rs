@@ -34,17 +34,6 @@ impl Lab {
         }
         true
     }
-
-    fn handler(&self, host: u32) -> (Arc<dyn Handler>, impl Fn() -> Vec<Arc<dyn ShardService>> + Send + Sync + use<>) {
-        let osds = Vec::from_iter(self.on(host).into_iter().map(|id| Throttled::service(&self.osds[id], Duration::ZERO)));
-        let osds = move || osds.clone();
-        (ShardServer::new(osds.clone()), osds)
-    }
-
-    async fn serve_with(&self, host: u32, handler: Arc<dyn Handler>) {
-        self.net.endpoint(&address(host), Peer::Node(NodeId(100 + u64::from(host)))).serve(Service::Shard, handler);
-        pass(1).await;
-    }
 }
 
 #[tokio::test(start_paused = true)]
