@@ -36,10 +36,12 @@ def variants(document, name):
 
     def change(text):
         values = list(re.finditer(r"(?<=>)[^<>]+(?=</)", text))
+        if not values:
+            return text
         tag = rng.choice(list(re.finditer(r"<(\w+)(?=[ >])", text)))
         whole = re.compile(rf"<{tag[1]}\b.*?</{tag[1]}>", re.S).match(text, tag.start())
         kind = rng.randrange(10)
-        if kind < 6 and values:
+        if kind < 6:
             # Numbers are few, and get half of these changes.
             value = rng.choice(rng.choice([values, [value for value in values if value[0].isdigit()] or values]))
             at = rng.randint(value.start(), value.end())
@@ -56,7 +58,7 @@ def variants(document, name):
 
     yield document
     for _ in range(VARIANTS):
-        yield change(change(document)) if rng.random() < 0.2 and document.count("<") > 6 else change(document)
+        yield change(change(document)) if rng.random() < 0.2 else change(document)
 
 
 def value_of(name, text):
@@ -140,7 +142,7 @@ def shared(module_work):
     with gateway(module_work) as c:
         for name in ["plain", "blocked", "locked", "held"]:
             c.s3().create_bucket(Bucket=name, ObjectLockEnabledForBucket=name in ("locked", "held"))
-        command(c, "webhook", "create", "hook", "--url", c.endpoint)
+        command(c, "webhook", "create", "hook", "--url", c.endpoint, "--bucket", "blocked")
         yield c
 
 
