@@ -53,7 +53,6 @@ pub trait ScrubStore: Send + Sync + 'static {
 
 pub(crate) struct Scrub {
     pub(super) clock: Arc<dyn Clock>,
-    pub(super) file: Arc<dyn ScrubStore>,
     /// Held during a save, so that saves stay in order.
     pub(super) saved: tokio::sync::Mutex<ScrubRecord>,
     /// The scan whose absent shards count as faults.
@@ -87,7 +86,7 @@ impl Scrub {
         let saved = tokio::sync::Mutex::new(record.clone());
         let found = BTreeMap::from_iter(std::mem::take(&mut record.damaged));
         let state = Mutex::new(State { record, unrepaired: found.clone(), found, asked: None, wants_headers: false });
-        Scrub { clock, file, saved, scan: Mutex::default(), state, request: Notify::new() }
+        Scrub { clock, saved, scan: Mutex::default(), state, request: Notify::new() }
     }
 
     pub fn ask(&self, depth: Depth) {
