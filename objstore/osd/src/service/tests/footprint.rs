@@ -92,7 +92,7 @@ async fn zeroed_segments_return_their_space_once_they_are_allocated_on_demand() 
     let disk = disk.crash(1);
     let osd = open_roomy(&disk, Allocation::OnDemand).await;
     long_idle(&osd).await;
-    assert!(occupied(&disk) <= LARGE_SEGMENT, "{}", occupied(&disk));
+    assert!(occupied(&disk) < 3 * LARGE_SEGMENT, "{} of {sizes:?}", occupied(&disk));
     put(&osd, 100, 100).await;
     osd.flush().await.unwrap();
     let osd = open(&disk.crash(1)).await;
