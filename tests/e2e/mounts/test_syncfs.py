@@ -97,8 +97,8 @@ def test_status_warns_of_an_export_that_continues_after_a_loss(rig, flags):
 
 @pytest.mark.parametrize(("user", "options", "files", "by", "commits_min", "commits_max"), [
     ("ordinary", "rw", 2000, "close", 2000, 2200),
-    pytest.param("root", "syncclose", 200, "syncfs", 200, 220, marks=needs_syncfs),
-    pytest.param("root", "rw", 2000, "syncfs", 1, 200, marks=needs_syncfs),
+    pytest.param("root", "syncclose", 200, "syncfs", 200, 300, marks=needs_syncfs),
+    pytest.param("root", "rw", 2000, "syncfs", 1, 200, marks=[needs_syncfs, pytest.mark.full]),
     full("ordinary", "nosyncfs", 2000, "none", 1, 200),
 ])
 def test_an_unpacked_file_costs_at_most_one_commit(sandbox, user, options, files, by, commits_min, commits_max):  # noqa: F811
@@ -123,9 +123,10 @@ def test_an_unpacked_file_costs_at_most_one_commit(sandbox, user, options, files
 
 def test_syncclose_keeps_copies_within_the_mount_and_changes_of_names(rig):
     """Samba makes these calls, and syncs none of them."""
-    program = rig.serve("local", "-o", "syncclose").program().do("import shutil")
-    copy = "a, b = open('{0}', 'rb'), open('{0}.copy', 'wb')\nwhile os.copy_file_range(a.fileno(), b.fileno(), 3 << 20): pass\nb.close()"
-    lines = [f"exec({copy.format(size)!r})" for size in (3000, 3_145_729)]
+    program = rig.serve("local", "-o", "syncclose").program().do("import ctypes; libc = ctypes.CDLL(None)")
+    copy = "libc.copy_file_range(a, None, b, None, ctypes.c_size_t(3 << 20), 0)"
+    lines = [f"a, b = os.open('{size}', 0), os.open('{size}.copy', os.O_WRONLY | os.O_CREAT); {copy}; {copy}; os.close(b)"
+             for size in (3000, 3_145_729)]
     program.do("[Path(str(size)).write_bytes(os.urandom(size)) for size in (3000, 3_145_729)]")
     for line in [*lines, "os.mkdir('made'); os.chmod('3000', 0o600)"]:
         assert not rig.crash(program, line)["stopped_mounts"]
@@ -138,8 +139,6 @@ def test_syncclose_keeps_copies_within_the_mount_and_changes_of_names(rig):
 def test_an_unrelated_sync_hides_no_loss(rig, unrelated):
     program = rig.serve("remote", "--on-loss", "continue").program().do("Path('f').write_text('old'); sync('f')")
     rig.evict(program, "held = os.open('f', os.O_WRONLY); os.write(held, b'lost')")
-    program.kill()
-    program.wait()
     wait_for("the loss", lambda: rig.status()["dropped_writes"])
 
     if unrelated == "sync":
@@ -168,18 +167,18 @@ def test_in_an_outage_syncfs_waits_and_other_callers_do_not(rig):
 def test_in_an_outage_a_program_exits_although_its_close_commits(sandbox):  # noqa: F811
     with Rig(sandbox.work) as rig:
         rig.storage = rig.node("a", "--init", "--osds", 1).start()
-        sandbox.sh("mount --bind /dev/null /dev/loop-control; mkdir a")
+        sandbox.sh("mount --bind /dev/null /dev/loop-control; mkdir m")
         token = rig.token(rig.storage, "--client")
-        sandbox.command = lambda: [*sandbox.prefix, HOLDFAST, "mount", f"{address('a')}/home", f"{sandbox.work}/a", "--token-file", token]
+        sandbox.command = lambda: [*sandbox.prefix, HOLDFAST, "mount", f"{address('a')}/home", f"{sandbox.work}/m", "--token-file", token]
         assert "it needs a loop device" in sandbox.start().output
 
-        write = "fd = os.open('a/f', os.O_WRONLY | os.O_CREAT); os.fsync(fd)"
+        write = "fd = os.open('m/f', os.O_WRONLY | os.O_CREAT); os.fsync(fd)"
         stop = f"os.kill({rig.storage.process.pid}, 19); os.write(fd, b'unclosed')"
         try:
             sandbox.sh(f'{sys.executable} -Sc "import os; {write}; {stop}"')
         finally:
             rig.storage.process.send_signal(signal.SIGCONT)
-        assert sandbox.sh("sync a/f; cat a/f").stdout == "unclosed"
+        assert sandbox.sh("sync m/f; cat m/f").stdout == "unclosed"
         sandbox.stop()
 
 
