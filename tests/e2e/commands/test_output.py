@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cluster import HOLDFAST, Cluster, run
-from support.loopback import cli
+from support.loopback import Site, cli
 
 
 @pytest.fixture
@@ -34,11 +34,13 @@ def words_of(command):
     return run("bash", "-c", f"printf '%s\\n' {command}").stdout.splitlines()
 
 
-@pytest.mark.parametrize("command", [["webhook", "create", "hook", "--url", "http://127.0.0.1:9/"], ["console"]], ids=["webhook", "console"])
-def test_a_file_with_a_printed_secret_is_private(shared, work, command):
-    secret = Path(work, "secret")
-    run("sh", "-c", 'umask 022; "$@" > "$0"', secret, HOLDFAST, *command, "--data", shared.data)
-    assert secret.read_text() and secret.stat().st_mode & 0o777 == 0o600
+def test_a_file_with_a_printed_secret_is_private(work):
+    with Site(work) as site:
+        node = site.process("a", "up", "data", "--osds", 1, "--s3", "0", "--console", "0").start()
+        for command in [["webhook", "create", "hook", "--url", node.endpoint], ["console"]]:
+            secret = Path(work, command[0])
+            run("sh", "-c", 'umask 022; "$@" > "$0"', secret, HOLDFAST, *command, "--data", node.data)
+            assert secret.read_text() and secret.stat().st_mode & 0o777 == 0o600, command
 
 
 def test_a_command_that_must_finish_outlasts_its_reader(stopped, work):

@@ -40,8 +40,7 @@ def test_each_way_of_reading_counts_and_lasts_but_changes_no_snapshot(cluster):
     run("cat", files / "uncached", files / "reset", cluster.path(".snapshots/before/d/unread"))
     run("dd", f"if={files}/stealthily", "iflag=noatime")
     os.utime(files / "reset", (LONG_AGO, LONG_AGO))
-    with open(files / "copied", "rb") as source, open(cluster.path("copy"), "wb") as target:
-        assert os.copy_file_range(source.fileno(), target.fileno(), 1 << 20) == 1 << 20
+    run("cp", files / "copied", cluster.path("copy"))
     assert unused(files) == ["reset", "stealthily", "unread"]
 
     cluster.restart()

@@ -4,6 +4,7 @@ import ctypes
 import os
 import stat
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -61,6 +62,7 @@ USER = "setpriv --reuid 1234 --regid 1234 --clear-groups"
 PRIVILEGED = {
     "touched": "touch $f", "moved": "mv $f $f.new", "linked": "ln $f $f.new", "labelled": "setfattr -n user.a -v 1 $f",
     "written": "echo more >> $f", "truncated": "truncate -s 100 $f", "given": "chown 7:8 $f", "same-owner": "chown 5:6 $f",
+    "resized": f"{sys.executable} -Sc 'import os, sys; os.truncate(sys.argv[1], 100)' $f",
     "no-owner": "chown : $f", "user-writes": f"{USER} sh -c 'echo more >> $0' $f", "user-truncates": f"{USER} truncate -s 100 $f",
     "user-empties": f"{USER} sh -c ': > $0' $f", "user-opens": f"{USER} sh -c ': >> $0' $f",
 }

@@ -53,8 +53,10 @@ def test_a_file_with_lost_writes_can_be_emptied_and_otherwise_replaces_nothing(s
 
 
 def test_a_later_program_appends_without_an_error_and_the_loss_stays_pending(site):
+    earlier = Program(site.work)
+    site.callback(earlier.kill)
     x, y = mounts(site, "xy", "--lease", "3s")
-    earlier = program(site, y).do("pass")
+    earlier.do(f"os.chdir('{y.mnt}')")
     append = "fd = os.open('log', os.O_CREAT | os.O_WRONLY | os.O_APPEND); os.write(fd, b'line\\n'); os.fsync(fd)"
     program(site, x).do(append).do(f"os.kill({x.process.pid}, {signal.SIGKILL:d})")
     # This read waits for the end of the lease.
