@@ -110,7 +110,7 @@ impl Tables {
             st.kernel.may_have_pages() || st.size() == 0
         };
         if is_unseen && self.note_read(handle, None) {
-            self.notify.inval_attrs_and_listings(vec![(self.node_of(handle.inode.ino), false)]).await;
+            self.notify.inval_inode(self.node_of(handle.inode.ino), -1, 0).await;
         }
     }
 
@@ -124,9 +124,14 @@ impl Tables {
         };
 
         let advanced = times.into_iter().filter(|(ino, at)| self.cached_inode(*ino).is_some_and(|inode| advance(&inode, *at)));
-        let nodes = Vec::from_iter(advanced.map(|(ino, _)| (self.node_of(ino), false)));
+        let (nodes, notify) = (Vec::from_iter(advanced.map(|(ino, _)| self.node_of(ino))), self.notify.clone());
         if !nodes.is_empty() {
-            self.runtime.spawn(self.notify.inval_attrs_and_listings(nodes));
+            // One at a time, because recalls use the same queue.
+            self.runtime.spawn(async move {
+                for node in nodes {
+                    notify.inval_inode(node, -1, 0).await;
+                }
+            });
         }
     }
 
@@ -157,6 +162,11 @@ impl Tables {
 
             if !notes.is_empty() && !self.commit_batch_of_reads(&s, notes).await {
                 return self.read_notes.unsent.lock().send_by(self.clock.boot_ns() + DELAY_NS);
+            }
+
+            // Another turn would follow a reader with one small commit after another.
+            if count < READ_NOTES_MAX {
+                return;
             }
         }
     }
