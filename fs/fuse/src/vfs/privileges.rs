@@ -6,7 +6,7 @@
 //! | The size | Overlayfs, after it has set the capability of a copy | `truncate` |
 //! | Nothing | A write to a file with a capability, which the kernel removes | `chown(-1, -1)` |
 //!
-//! Only the caller's system call tells them apart. A caller that /proc does not show counts as the real call.
+//! Only the caller's system call tells the first and the last from `chown`. For a caller that /proc does not show, they count as `chown`.
 
 use super::credentials::Credentials;
 use super::translate::setattr_args;
@@ -17,7 +17,7 @@ use holdfast_fs_vfs::{AttrReply, Caller, Error, NodeId, Result, SetAttrArgs, Set
 use holdfast_objstore_proto::meta::{Attr, InodeFlags, Kind, XATTR_CAPABILITY, XattrCondition};
 use libc::c_long;
 
-/// The calls that make overlayfs copy a file up. Of these, only an open with O_TRUNC sets a size itself.
+/// The calls that make overlayfs copy a file up.
 const COPYING_UP: &[c_long] = &[
     libc::SYS_openat,
     libc::SYS_openat2,
@@ -68,16 +68,12 @@ const SYS_REMOVEXATTRAT: c_long = 466;
 /// /proc does not show whether a program has 32 bits. These are its calls of the `chown` family on x86 and on ARM.
 const CHOWN_IN_32_BITS: &[c_long] = &[16, 95, 182, 198, 207, 212, 298, 325];
 
-fn copies_up(call: c_long) -> bool {
-    COPYING_UP.contains(&call) || OLDER_COPYING_UP.contains(&call)
-}
-
 fn is_no_chown(call: c_long) -> bool {
-    (copies_up(call) || CHANGING_DATA.contains(&call)) && !CHOWN_IN_32_BITS.contains(&call)
+    [COPYING_UP, OLDER_COPYING_UP, CHANGING_DATA].iter().any(|calls| calls.contains(&call)) && !CHOWN_IN_32_BITS.contains(&call)
 }
 
-async fn is_in(caller: Caller, calls: fn(c_long) -> bool) -> bool {
-    system_call::awaited_by(caller.pid).await.is_some_and(calls)
+async fn is_outside_chown(caller: Caller) -> bool {
+    system_call::awaited_by(caller.pid).await.is_some_and(is_no_chown)
 }
 
 fn has_set_id(attr: &Attr) -> bool {
@@ -98,19 +94,19 @@ impl VfsAdapter {
             _ if sets_other_fields => {}
             (Some(_), Some(_), None) if args.mtime.is_none() => {
                 let attr = self.vfs.current_attr(node).await?;
-                args.mode = (has_set_id(&attr) && is_in(caller, is_no_chown).await).then_some(attr.mode);
+                args.mode = (has_set_id(&attr) && is_outside_chown(caller).await).then_some(attr.mode);
             }
             (None, None, None) if args.mtime.is_none() => {
                 let attr = self.vfs.current_attr(node).await?;
-                if has_set_id(&attr) && may_write_with_set_id(caller, &attr) && is_in(caller, is_no_chown).await {
+                if has_set_id(&attr) && may_write_with_set_id(caller, &attr) && is_outside_chown(caller).await {
                     return self.vfs.getattr(node, args.handle).await;
                 }
             }
             // Only this mount uses the files of its overlay, so it has their attributes.
             (None, None, Some(size)) if let Some(attr) = self.vfs.cached_attr(node) => {
                 args.kill_suidgid |= has_set_id(&attr) && !may_write_with_set_id(caller, &attr);
-                let may_be_copy = args.handle.is_none() && size >= attr.size && attr.flags.intersects(InodeFlags::CAPABILITY);
-                if may_be_copy && !args.kill_suidgid && is_in(caller, copies_up).await {
+                // Before a real truncation by path, the kernel has fetched the attributes and removed the capability.
+                if args.handle.is_none() && size >= attr.size && attr.flags.intersects(InodeFlags::CAPABILITY) {
                     return Box::pin(self.resize_with_capability(caller, node, args)).await;
                 }
             }
