@@ -24,8 +24,9 @@ pub(super) async fn answer(process: Process, request: HttpRequest) -> HttpRespon
     if methods::find(path).is_err() && ![v1::STATUS, v1::META].contains(&path.as_str()) {
         return unary::no_such_method();
     }
-    // The other services have one status code for all errors.
-    let status = |e: api::Error| if path.starts_with(api::SERVICE_PATH) { e.into() } else { tonic::Status::failed_precondition(e.message) };
+    // The mount helper must tell a wrong setting from an outage. The other services have one status code for all errors.
+    let has_codes = path.starts_with(api::SERVICE_PATH) || path == crate::frontends::mount::added::MountCommand::PATH;
+    let status = |e: api::Error| if has_codes { e.into() } else { tonic::Status::failed_precondition(e.message) };
     // Imports carry policies and lifecycle rules, and a replica sends the digests of a page.
     let is_large =
         [api::ImportKeyRequest::PATH, api::ImportBucketRequest::PATH, api::ReplicateRequest::PATH].contains(&request.uri().path());
