@@ -188,7 +188,9 @@ fn item_of(inode: &Inode, replay: &mut Replay, places: &Places, is_above_new: bo
     let mut obstacle = st.track.was_locked.then_some(Obstacle::Locked);
     let data = match st.take_contents() {
         Contents::Clean if kind == Kind::File && replay.is_new(ino) => Some(Data::new(0, false, [])),
-        Contents::Clean if has_new_link && !replay.moved.contains(&ino) => None,
+        // The bucket has it under its former name.
+        Contents::Clean if replay.moved.contains(&ino) => return None,
+        Contents::Clean if has_new_link => None,
         Contents::Clean if replay.inodes.contains_key(&ino) && (st.namespace.is_private() || is_above_new) => None,
         Contents::Clean | Contents::Unfinished => return None,
         Contents::Update => {

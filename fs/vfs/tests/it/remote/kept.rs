@@ -95,6 +95,8 @@ async fn the_close_reports_direct_writes_that_the_osds_have_lost() {
     let a = c.mount("a").await;
     let file = a.make(ROOT, "direct", libc::O_WRONLY).await;
     a.put_direct(file, 0, noise(1, MIB)).await;
+    sleep(SECOND / 100).await;
+    assert_eq!(c.fake.stripes().len(), 1, "the write has landed");
 
     c.fake.crash();
     assert_eq!(close(&a, file).await, Err(Error::Io));
