@@ -28,8 +28,12 @@ def fill(node):
         return [key for keys in pool.map(write, range(4)) for key in keys]
 
 
-def assert_filled(node, keys, share):
-    assert len(keys) * len(BODY) > share * node.status()["space"]["usable_total"]
+def free_bytes(node):
+    return node.status()["space"]["usable_free"]
+
+
+def assert_filled(node, keys, least_bytes):
+    assert len(keys) * len(BODY) > least_bytes
     cli(node, "admin", "drop-caches")
     s3 = node.s3()
     assert [key for key in keys[::97] if s3.get_object(Bucket="home", Key=key)["Body"].read() != BODY] == []
@@ -38,13 +42,18 @@ def assert_filled(node, keys, share):
 def test_short_writes_fill_the_cluster_once_repacking_is_not_paused(work):
     with Site(work) as site:
         node = site.adopt(Cluster(work, osds=6, mount=False, options=["--capacity", "420M"])).start()
+        # Long writes take most of the space, which saves time.
+        for number in range(8):
+            node.s3().put_object(Bucket="home", Key=f"long{number}", Body=os.urandom(16 << 20))
+        free = free_bytes(node)
+
         cli(node, "admin", "repack", "--pause")
         as_copies = len(fill(node))
 
         cli(node, "admin", "repack", "--resume")
         keys = fill(node)
         assert len(keys) > 1.5 * as_copies
-        assert_filled(node, keys, 0.7)
+        assert_filled(node, keys, 0.75 * free)
 
 
 @pytest.mark.full
@@ -53,4 +62,5 @@ def test_short_writes_fill_six_disks(work):
     with Site(work) as site:
         dirs = [f"{site.enter_context(filesystem(work, 512, f'disk{number}'))}/data" for number in range(6)]
         node = site.adopt(Cluster(work, dirs=dirs, mount=False)).start()
-        assert_filled(node, fill(node), 0.85)
+        free = free_bytes(node)
+        assert_filled(node, fill(node), 0.9 * free)
