@@ -3,7 +3,7 @@
 use super::*;
 use crate::log::Allocation;
 use crate::speed::{self, NodeTimes, Speeds};
-use holdfast_objstore_base::disk::Disk;
+use holdfast_objstore_base::disk::{Disk, Open};
 use holdfast_objstore_base::units::MIB;
 use std::time::Duration;
 
@@ -23,6 +23,12 @@ async fn filled(config: &Config) -> (SimDisk, Osd) {
     }
     osd.flush().await.unwrap();
     settle(&osd).await;
+
+    // Unlike a block device, the simulated disk has holes. Only a file's own flush makes the writes to them stable.
+    let log = dir().join("log");
+    for name in disk.list(&log).unwrap().iter().filter(|name| name.ends_with(".segment")) {
+        disk.open(&log.join(name), Open::Existing).unwrap().flush_all().await.unwrap();
+    }
     (disk, osd)
 }
 
@@ -73,7 +79,8 @@ async fn a_power_cut_at_any_step_leaves_every_shard_and_no_scratch_space() {
             let disk = if steps % 2 == 0 { disk.crash(steps) } else { disk.kill() };
             leftovers += u32::from(has_scratch(&disk));
             let (osd, recovery) = open_with(&disk, config.clone()).await;
-            assert!(recovery.faults.is_empty() && has_all(&osd).await && !has_scratch(&disk), "after {steps} steps");
+            let found = (recovery.faults.len(), has_all(&osd).await, has_scratch(&disk));
+            assert_eq!(found, (0, true, false), "{:?} after {steps} steps", config.allocation);
             if has_ended {
                 break;
             }
