@@ -87,8 +87,9 @@ def measured(node, report):
 @contextlib.contextmanager
 def measuring(work, mount, *flags, prefix=()):
     """Starts a measurement of 12 s. The nodes go on with it after the block has killed the command."""
-    command = [*prefix, HOLDFAST, "bench", "ceiling", "--mount", mount, *"--size 2M --runtime 2s --job first-write".split(), *flags]
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, env=os.environ | {"TMPDIR": work}) as process:
+    run_flags = "--size 2M --rounds 1 --runtime 2s --job first-write".split()
+    command = [*prefix, HOLDFAST, "bench", "ceiling", "--mount", mount, *run_flags, *flags]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, env=os.environ | {"TMPDIR": work}) as process:
         try:
             yield
         finally:
