@@ -31,7 +31,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// Programs wait this long for the files, and a stop for their archive. The work goes on afterwards.
+/// Programs wait this long for the files, and a sync for their archive. The work goes on afterwards.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
@@ -129,7 +129,17 @@ impl Returns {
     }
 
     pub async fn await_archives(&self) {
-        let _ = timeout(WAIT_MAX, self.progress.until(|progress| (progress.saving == 0).then_some(()))).await;
+        let _ = timeout(WAIT_MAX, self.await_archives_before_exit()).await;
+    }
+
+    /// Has no limit, because the process has the only copy.
+    pub async fn await_archives_before_exit(&self) {
+        self.progress.until(|progress| (progress.saving == 0).then_some(())).await;
+    }
+
+    /// Whether the end of this process would lose closed files.
+    pub fn has_only_copy(&self) -> bool {
+        self.progress.look(|progress| progress.saving > 0 || !progress.unsaved.is_empty())
     }
 
     /// The closed files that are neither in the bucket nor in an archive, because saving has failed.

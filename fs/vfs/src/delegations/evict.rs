@@ -95,7 +95,7 @@ impl Delegations {
             is_first
         };
 
-        self.returns.await_archives().await;
+        self.returns.await_archives_before_exit().await;
         is_first
     }
 

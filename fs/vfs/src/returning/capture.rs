@@ -187,6 +187,8 @@ fn item_of(inode: &Inode, replay: &mut Replay, places: &Places, is_above_new: bo
 
     let mut obstacle = st.track.was_locked.then_some(Obstacle::Locked);
     let data = match st.take_contents() {
+        // An acknowledged part of the lost batch has committed it.
+        Contents::Clean if kind == Kind::File && replay.is_new(ino) && st.size() > 0 => return None,
         Contents::Clean if kind == Kind::File && replay.is_new(ino) => Some(Data::new(0, false, [])),
         // The bucket has it under its former name.
         Contents::Clean if replay.moved.contains(&ino) => return None,

@@ -285,6 +285,10 @@ impl Vfs {
 
     /// Whether the successor would lose nothing. The answer lasts only while no operation runs.
     pub fn is_ready_to_seal(&self) -> bool {
+        if self.delegations.returns.has_only_copy() {
+            return false;
+        }
+
         let has_session = !self.tables.current_session().is_over() && !self.tables.is_lease_lapsed();
         self.losses.is_stopped() || !self.commits.has_unsynced() && (has_session || self.tables.is_shut_down.load(Ordering::SeqCst))
     }

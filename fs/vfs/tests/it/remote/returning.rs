@@ -325,6 +325,7 @@ async fn a_file_that_can_neither_return_nor_be_saved_stays_in_memory() {
     save(&s.b, s.on_b("dir").await.unwrap(), "new", "theirs").await;
     s.heal().await;
     assert_eq!((s.a.unsaved_paths(), s.read("dir/new").await), (vec!["dir/new".into()], Some("theirs".into())));
+    assert!(!s.a.is_ready_to_seal(), "a reload would drop the file");
 
     s.machine.is_full.store(false, Ordering::Relaxed);
     sleep(LEASE).await;
