@@ -202,6 +202,7 @@ fn a_cluster_that_began_with_one_disk_or_host_keeps_its_promises() {
 }
 
 #[test]
+#[ignore = "full: thousands of writes"]
 fn short_writes_wait_for_packing_and_fill_the_cluster() {
     let _reached = must_reach(&["meta.copies_packed_for_space"]);
     let plan = "settings seed=1 hosts=3 disks=2 k=4 m=2 segment_kib=4352 segments=16 pace=10 checkpoint_kib=256 day=5
