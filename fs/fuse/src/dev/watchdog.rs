@@ -8,6 +8,7 @@ use super::inflight::InFlight;
 use crate::filesystem::{Filesystem, WriteProgress};
 use crate::footprint::Effect;
 use holdfast_objstore_base::real::parse_mounts;
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -45,6 +46,8 @@ fn watch(requests: &Weak<InFlight>, filesystem: &Weak<dyn Filesystem>, limits: &
     // The loop's turn at which a request was last seen unread.
     let mut unread_at = None;
     let (mut progress, mut idle) = (0, Duration::ZERO);
+    // The exiting threads that have used up their patience since the last progress. They close their files one by one.
+    let mut impatient = BTreeSet::new();
 
     loop {
         std::thread::sleep(INTERVAL);
@@ -56,6 +59,9 @@ fn watch(requests: &Weak<InFlight>, filesystem: &Weak<dyn Filesystem>, limits: &
 
         let before = std::mem::replace(&mut progress, (limits.progress)());
         idle = if before == progress { idle + INTERVAL } else { Duration::ZERO };
+        if idle.is_zero() {
+            impatient.clear();
+        }
 
         for (unique, thread, effect, looks) in requests.slow_requests() {
             let stalled = idle.min(INTERVAL * looks);
@@ -73,7 +79,11 @@ fn watch(requests: &Weak<InFlight>, filesystem: &Weak<dyn Filesystem>, limits: &
                 requests.abandon(unique, libc::EIO);
                 continue;
             }
-            if is_caller_ending(thread, effect == Effect::Close && stalled >= limits.exit_patience) {
+            let counts_exit = effect == Effect::Close && (stalled >= limits.exit_patience || impatient.contains(&thread));
+            if is_caller_ending(thread, counts_exit) {
+                if counts_exit && !limits.exit_patience.is_zero() {
+                    impatient.insert(thread);
+                }
                 requests.abandon(unique, libc::EINTR);
             }
         }
