@@ -63,6 +63,7 @@ fn only_replay_and_the_migration_know_the_levels_below_9() {
         "objstore/host/src/layout/file.rs",
         // These tests make the rows of an earlier release, or start from the empty database.
         "meta/server/src/service/tests/level.rs",
+        "meta/server/src/service/tests/lifecycle.rs",
         "meta/server/src/service/tests/transfer.rs",
         "meta/server/src/service/tests/undelete/team.rs",
     ];

@@ -79,8 +79,8 @@ class Connection:
         self.socket.close()
 
     def greet(self, service, version=1):
-        """Greets as a release that speaks protocol versions 1 to 2 and supports every format level."""
-        release = b"\x01\x02\x7f\x04test"
+        """Greets as a release that speaks every protocol version and supports every format level."""
+        release = b"\x01\x7f\x7f\x04test"
         return self.exchange(struct.pack("<4sHHIIIQ", b"HFRP", version, service, REQUEST, len(release), 0, 0) + release)
 
     def call(self, head, claimed_body_bytes=0):

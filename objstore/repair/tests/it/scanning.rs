@@ -268,6 +268,8 @@ async fn a_new_leader_does_not_search_again_for_moves_that_are_impossible() {
 #[tokio::test(start_paused = true)]
 async fn after_a_further_failure_a_scan_continues_in_its_span_and_wraps_around() {
     let mut site = Site::new(6, (0..8 * SPAN_IDS).step_by(5));
+    // Unconfirmed metadata gets no summaries, so each scan reads every record.
+    site.map.old.store(true, Ordering::Relaxed);
     let (repair, total) = (site.elect(Config::default()).await, site.map.stripes.lock().len() as u64);
 
     let read = || repair.metrics().scanned_records.get();

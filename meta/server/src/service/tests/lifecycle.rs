@@ -5,6 +5,7 @@ use crate::Service;
 use holdfast_meta_client::Use;
 use holdfast_meta_core::read;
 use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::*;
 use std::sync::Arc;
@@ -34,8 +35,12 @@ struct Scene {
 
 impl Scene {
     async fn new() -> Self {
+        Self::at(FormatLevel::NEWEST).await
+    }
+
+    async fn at(level: FormatLevel) -> Self {
         let wall = Arc::new(Wall(AtomicI64::new(20_000 * DAY_NS + DAY_NS / 2)));
-        let service = Service::in_memory_with(config(), wall.clone());
+        let service = Service::in_memory_with(crate::Config { level: CurrentLevel::new(level), ..config() }, wall.clone());
         let mount = Client::mount(&service, "mount").await;
         let gateway = Client::gateway(&service).await;
         let trash = mount.create(home(&mount).await, "trash", Kind::Dir).await.unwrap().ino;
@@ -281,7 +286,8 @@ async fn a_directory_in_which_a_mount_has_changed_a_file_outlasts_its_last_key_w
 
 #[tokio::test]
 async fn the_directories_that_s3_has_left_do_not_block_the_deletion_of_their_bucket() {
-    let s = Scene::new().await;
+    // Release 0.6.0 also left a directory that had returned with a version.
+    let s = Scene::at(FormatLevel::V7).await;
     let Bucket { id: bucket, root, .. } = s.bucket;
     let submit = async |command| s.gateway.meta.submit(command).await;
     let delete_bucket = async || submit(Command::DeleteBucket { name: n("home") }).await;
@@ -307,6 +313,7 @@ async fn the_directories_that_s3_has_left_do_not_block_the_deletion_of_their_buc
     delete_versions("used/").await;
     delete_versions("trash/").await;
     s.mount.meta.closed(root);
+    s.service.raise_format_level(FormatLevel::NEWEST).await.unwrap();
 
     // A deletion that fails removes nothing.
     let remaining = || ["used", "trash"].map(|name| s.find(root, name).is_some());
