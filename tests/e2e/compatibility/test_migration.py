@@ -125,15 +125,19 @@ def test_a_directory_that_missed_the_migration_follows_at_the_next_startup(work)
 @serial_devices
 def test_a_stale_metadata_directory_stays_stale_in_a_migration(work):
     with unpacked(work, "devices") as c:
-        c.edit_cluster_files(lambda file: file.update(epoch=file["epoch"] + 5))
-        run(HOLDFAST, "admin", "meta", "restore", c.backup, "--yes", "--data", c.data)
         shutil.copytree(c.data, Path(work, "stale"))
-        c.migrate()
+        c.binary = require_release()
+        c.admin("meta", "restore", c.backup, "--yes")
+        c.start().stop()
         shutil.rmtree(c.data)
         os.rename(Path(work, "stale"), c.data)
 
-        assert c.admin("upgrade", check=False).returncode == 1
+        c.binary = HOLDFAST
+        assert f"from 1 to {RELEASED_LEVEL}" in c.admin("upgrade").stdout
         assert "is stale" in refusal_of_startup(c)
+
+        c.options.append("--accept-stale")
+        c.dataset.verify(c.start())
 
 
 def test_migrating_a_copy_leaves_the_original_alone(work):
