@@ -120,19 +120,22 @@ async fn moves_and_replacements_share_commits() {
 
 #[tokio::test(start_paused = true)]
 async fn a_replacement_whose_data_is_lost_leaves_the_old_file() {
-    for point in [Point::Write, Point::Flush] {
+    // After a few failed flushes, the mount still sends the file again.
+    for (point, failures, is_lost) in [(Point::Write, 2, true), (Point::Flush, 100, true), (Point::Flush, 2, false)] {
         let c = Cluster::new(1).await;
         let a = c.mount("a").await;
         a.save(ROOT, "doc", b"old").await;
         a.sync_all().await.unwrap();
         a.save(ROOT, "t", &noise(1, STORED)).await;
-        for _ in 0..2 {
+        for _ in 0..failures {
             c.fake.fail_next(point, holdfast_objstore_client::Error::Fenced { stripe: Default::default() });
         }
         a.mv((ROOT, "t"), (ROOT, "doc"), 0).await.unwrap();
-        assert_eq!(a.fsyncdir(ROOT).await, Err(Error::Io));
-        assert_eq!(c.mount("b").await.contents(ROOT, "doc").await, b"old");
-        assert_eq!(a.contents(ROOT, "doc").await, b"old");
+
+        let (synced, expected) = if is_lost { (Err(Error::Io), b"old".to_vec()) } else { (Ok(()), noise(1, STORED)) };
+        assert_eq!(a.fsyncdir(ROOT).await, synced, "after {failures} failures");
+        assert!(c.mount("b").await.contents(ROOT, "doc").await == expected);
+        assert!(a.contents(ROOT, "doc").await == expected);
     }
 }
 
