@@ -75,7 +75,7 @@ pub(super) fn warning(objects: &Cluster, bucket: &Bucket) -> Option<String> {
     wish.faults(&objects.class_layout()).into_iter().flatten().reduce(|short, full| format!("{short}; {full}"))
 }
 
-call!(api::ListClassRisksRequest, Leader, list_risks, |_| Need::Full.reading());
+call!(api::ListClassRisksRequest, Leader, list_risks, |_| Need::ReadCluster.reading());
 async fn list_risks(r: api::ListClassRisksRequest, node: &LocalNode) -> Result<api::ListClassRisksReply> {
     let leading = node.mode.leading()?;
     let objects = &leading.packs.objects;
