@@ -81,7 +81,8 @@ async fn a_write_that_waits_for_memory_during_a_recall_costs_no_session() {
 
 #[tokio::test(start_paused = true)]
 async fn a_write_that_waits_for_promised_space_during_a_recall_costs_no_session() {
-    for (from_cache, is_own_promise) in [(false, false), (false, true), (true, false), (true, true)] {
+    // The write-back of a mapped page never waits for space.
+    for is_own_promise in [false, true] {
         let c = Cluster::new(1).await;
         let (a, b) = (caching_mount(&c, 256 << 20).await, c.mount("b").await);
         let file = clean_file(&a).await;
@@ -98,6 +99,6 @@ async fn a_write_that_waits_for_promised_space_during_a_recall_costs_no_session(
             c.fake.set_bytes_max(PLENTY);
             drop(hold);
         };
-        recall_during(&c, &a, WriteArgs { from_cache, ..a.args(file, 0, "new") }, relieve).await;
+        recall_during(&c, &a, a.args(file, 0, "new"), relieve).await;
     }
 }

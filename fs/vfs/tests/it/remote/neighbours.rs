@@ -158,11 +158,17 @@ async fn the_backlog_follows_the_rate_of_the_devices_whatever_the_memory() {
         let mount = c.mount_with("a", 4 << 30, Config::default()).await;
         copy(&mount, ROOT, "first", 2 * RATE).await;
         mount.syncfs().await.unwrap();
-        let begun = Instant::now();
+        let (begun, written_before) = (Instant::now(), c.fake.counts().written_bytes);
         let files = 3 * RATE / file_bytes;
         for number in 0..files {
             copy(&mount, ROOT, &number.to_string(), file_bytes).await;
-            assert!(mount.dirty_bytes() <= RATE, "{} bytes wait with files of {file_bytes}", mount.dirty_bytes());
+            // A shared stripe pads each file to whole blocks.
+            let accepted = (number + 1) * file_bytes.next_multiple_of(4096) + number * 4096;
+            let backlog = accepted.saturating_sub(c.fake.counts().written_bytes - written_before);
+            assert!(backlog <= RATE, "{backlog} bytes wait with files of {file_bytes}");
+            // The latest file also keeps its written bytes until its commit.
+            assert!(mount.dirty_bytes() <= RATE + file_bytes, "{} bytes in memory with files of {file_bytes}", mount.dirty_bytes());
+
             let waits = mount.metrics().vfs_backlog_waits.get();
             copy(&mount, ROOT, &format!("light{number}"), 4000).await;
             assert_eq!(mount.metrics().vfs_backlog_waits.get(), waits);
