@@ -91,7 +91,8 @@ def test_a_namespace_keeps_set_group_id_only_for_a_group_that_it_maps(cluster, w
         for name, group in [("mapped", 100_005), ("unmapped", 5)]:
             run("install", "-o", 100_000, "-g", group, "-m", "2755", "/dev/null", directory / name)
 
-        script = "echo; read mapped; exec setpriv --reuid 0 --regid 0 --clear-groups sh -ec 'setfacl -m u:7:r mapped unmapped; cp -a mapped copy'"
+        as_root = "setpriv --reuid 0 --regid 0 --clear-groups"
+        script = f"echo; read mapped; exec {as_root} sh -ec 'setfacl -m u:7:r mapped unmapped; cp -a mapped copy'"
         command = ["unshare", "--user", "--keep-caps", "sh", "-ec", script]
         os.chown(directory, 100_000, 100_000)
         with subprocess.Popen(command, cwd=directory, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as container:

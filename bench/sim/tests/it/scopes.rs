@@ -166,6 +166,7 @@ async fn check_shards(raw: &Raw, target: &Target, home: &Target, rights: Rights)
                 (Op::Flush(_), Ok(Ok(wire::Answer::Keys(absent)))) => !rights.read_only && absent.is_empty() == rights.reads,
                 (Op::Pace { .. } | Op::Reserve { .. }, Ok(Ok(_))) => !rights.read_only,
                 (Op::Put { .. } | Op::PutParity(_), Ok(Err(shard::Error::Fenced { .. }))) => !rights.read_only,
+                (Op::Retired, result) => matches!(result, Err(rpc::Error::Refused(_))),
                 (Op::Echo { .. }, result) => matches!(result, Ok(Ok(wire::Answer::Done))),
                 (_, result) => matches!(result, Err(rpc::Error::Refused(why)) if !why.contains("invalid")),
             };

@@ -467,7 +467,7 @@ mod tests {
     fn a_table_shows_new_disks_stopped_voters_and_all_mounts() {
         let node =
             |id| serde_json::json!({"id": id, "host": "h", "address": "", "roles": [], "voter": true, "leader": false, "state": "up"});
-        let session = |client| serde_json::json!({"id": "", "client": client, "epoch": 1, "caching": true, "grants": 0, "open": 0});
+        let session = |client| serde_json::json!({"id": "", "client": client, "epoch": 1, "caching": true, "grants": 0, "open": 0, "lingering": false});
         let status = serde_json::json!({
             "nodes": [node(1), node(12)],
             "sessions": [session("mount"), session("s3"), session("mount")],

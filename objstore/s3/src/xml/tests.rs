@@ -1,3 +1,5 @@
+//! Documents that the check of XML bodies accepts, rewrites or refuses.
+
 use super::{parse, plain};
 use s3s::dto::{Delete, VersioningConfiguration};
 

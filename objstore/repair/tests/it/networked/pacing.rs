@@ -125,3 +125,19 @@ async fn a_busy_disk_does_not_slow_the_repair_of_others() {
     let (beside, kept) = rebuild(&lab, &repair, &stored, &[1], &Clients::start(&lab, &read, Load::Saturating)).await;
     assert!(beside <= 1.1 * idle && kept >= 0.9, "idle {idle}, beside {beside}, clients keep {kept}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_scrub_is_paced_in_the_same_way() {
+    let (lab, repair, _, read) = three_disks().await;
+    // A scrub by device would end in two calls here. The petabyte model has disks that charge for its bytes.
+    let scrub = async |load| {
+        let (clients, before) = (Clients::start(&lab, &read, load), repair.metrics().scrubbed_shards.get());
+        let (_, alone) = clients.beside(pass(3)).await;
+        repair.scrub_headers();
+        let (seconds, rate) = clients.beside(until(|| repair.metrics().scrubbed_shards.get() == before + 3 * 330)).await;
+        (seconds, rate / alone)
+    };
+    let [(idle, _), (light, _), (saturated, kept)] =
+        [scrub(Load::None).await, scrub(Load::TenReadsASecond).await, scrub(Load::Saturating).await];
+    assert!(light <= 1.5 * idle && kept >= 0.75, "idle {idle}, light {light}, saturated {saturated} (clients keep {kept})");
+}
