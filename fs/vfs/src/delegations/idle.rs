@@ -49,8 +49,7 @@ impl Delegations {
         let changing = self.changing_directory(now_ns);
         let mut idle = Vec::new();
         for inode in due.into_iter().filter_map(|(_, ino)| self.tables.cached_inode(ino)) {
-            let awaited_since_ns =
-                changing.as_ref().filter(|(dir, _)| dir.state.lock().has_listed(inode.ino)).map(|(_, since_ns)| *since_ns);
+            let is_entry = changing.as_ref().is_some_and(|dir| dir.state.lock().has_listed(inode.ino));
             let mut st = inode.state.lock();
             let Some(written_ns) = st.session.written_ns.filter(|_| st.lease.may_buffer()) else {
                 st.session.written_ns = None;
@@ -59,7 +58,7 @@ impl Delegations {
 
             let next_ns = Some(written_ns.get() + IDLE_NS).filter(|idle_ns| *idle_ns > now_ns).unwrap_or(now_ns + IDLE_NS / 3);
             self.write_holds.due.lock().insert((next_ns, inode.ino));
-            let is_awaited = st.is_unused_guess(Want::Write) && awaited_since_ns.is_some_and(|since_ns| written_ns.get() >= since_ns);
+            let is_awaited = is_entry && st.is_unused_guess(Want::Write);
             if st.is_idle_writer(now_ns) && !is_awaited {
                 idle.push(inode.clone());
             }
@@ -67,12 +66,12 @@ impl Delegations {
         idle
     }
 
-    /// A directory, and the time since which unused guesses of its entries are not idle.
+    /// A directory whose entries' unused guesses are not idle.
     /// `mv * dir` takes the entries in its own order, and needs some only at its end.
-    fn changing_directory(&self, now_ns: u64) -> Option<(Arc<Inode>, u64)> {
-        let (dir, since_ns) = self.walk().changing(now_ns)?;
+    fn changing_directory(&self, now_ns: u64) -> Option<Arc<Inode>> {
+        let dir = self.walk().changing(now_ns)?;
         let dir = self.tables.cached_inode(dir)?;
         let st = dir.state.lock();
-        (st.lease.may_buffer() && !st.is_idle_writer(now_ns)).then(|| (dir.clone(), since_ns))
+        (st.lease.may_buffer() && !st.is_idle_writer(now_ns)).then(|| dir.clone())
     }
 }

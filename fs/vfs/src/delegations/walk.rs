@@ -111,8 +111,8 @@ pub(crate) struct Walk {
     credits: [usize; 3],
     tracks: [Track; 3],
     opens: Opens,
-    /// The directory whose entries the walk is changing, and the time of its first guess there.
-    changing: Option<(InodeId, u64)>,
+    /// The directory whose entries the walk is changing.
+    changing: Option<InodeId>,
     listings: Listings,
     active_ns: u64,
 }
@@ -227,13 +227,11 @@ impl Walk {
 
     /// The next guesses are entries of `dir`, which the mount is changing.
     pub fn change_entries_of(&mut self, dir: InodeId) {
-        if self.changing.is_none_or(|(current, _)| current != dir) {
-            self.changing = Some((dir, self.active_ns));
-        }
+        self.changing = Some(dir);
     }
 
-    /// That directory and the time of its first guess, while the walk goes on changing files.
-    pub fn changing(&self, now_ns: u64) -> Option<(InodeId, u64)> {
+    /// That directory, while the walk goes on changing files.
+    pub fn changing(&self, now_ns: u64) -> Option<InodeId> {
         self.changing.filter(|_| now_ns.saturating_sub(self.active_ns) <= IDLE_NS && self.has_habit(Want::Write))
     }
 
