@@ -112,8 +112,7 @@ impl Repacker {
     }
 
     fn interrupt(&mut self, pass: Pass) {
-        let ordinary = self.pass.replace(pass);
-        self.interrupted.get_or_insert((ordinary, self.due));
+        self.interrupted = Some((self.pass.replace(pass), self.due));
     }
 }
 
@@ -150,10 +149,10 @@ impl Packer {
         let to_drain = self.buckets_to_drain(state);
         if self.must_begin_pass(state) {
             (self.repacker.pass, self.repacker.draining, self.repacker.interrupted) = Default::default();
-        } else if self.lacks_space_for_copies() {
-            self.begin_packing_copies();
         } else if !to_drain.is_empty() {
             self.begin_draining(to_drain);
+        } else if self.lacks_space_for_copies() {
+            self.begin_packing_copies();
         } else if began < self.repacker.due {
             return Ok(());
         }

@@ -42,6 +42,12 @@ impl Packer {
     }
 
     pub(super) fn begin_packing_copies(&mut self) {
+        // A pass that drains flash packs whole copies too, so it continues first, without yielding.
+        if let Some(draining) = self.repacker.pass.as_mut().filter(|pass| pass.scope == Scope::CopiesOnFlash) {
+            draining.yields = false;
+            return;
+        }
+
         let until = i64::try_from(self.ctx.clock().wall_ns()).unwrap_or(i64::MAX);
         self.repacker.interrupt(Pass { until, scope: Scope::CopiesForSpace(self.space.packable_copies()), ..Pass::default() });
         self.space.repacking.0.lock().is_running = true;
