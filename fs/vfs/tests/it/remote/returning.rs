@@ -301,30 +301,28 @@ async fn after_a_lost_reply_a_whole_file_needs_nothing_and_a_deleted_one_does_no
 
 #[tokio::test(start_paused = true)]
 async fn a_file_that_the_first_command_of_a_lost_batch_has_committed_is_not_archived() {
-    const FILLERS: usize = 60;
     let s = Scene::new().await;
     let (vfs, before) = (Arc::downgrade(&s.a.vfs), s.a.metrics().vfs_publishes.get());
+
+    // The links do not fit into one command.
+    save(&s.a, s.dir, "whole", "committed").await;
+    for number in 0..720 {
+        s.a.symlink(WHO, s.dir, name(&number.to_string()), name(&"x".repeat(4000))).await.unwrap();
+    }
+    save(&s.a, s.dir, "last", "contents").await;
+
     s.c.net.intercept(move |sent| {
         let has_published = vfs.upgrade().is_some_and(|vfs| vfs.metrics().vfs_publishes.get() > before);
         if has_published && sent.service == Service::Meta { Verdict::Drop } else { Verdict::Deliver }
     });
-
-    // The attributes do not fit into one command.
-    save(&s.a, s.dir, "whole", noise(1, 1 << 20)).await;
-    for number in 0..FILLERS {
-        let value = vec![1; 60_000].into();
-        let xattr = SetXattrArgs { name: name("user.long"), value, condition: XattrCondition::Always, clear_sgid: false };
-        s.a.setxattr(s.a.mkdir(s.dir, &number.to_string()).await, xattr).await.unwrap();
-    }
-    save(&s.a, s.dir, "last", "contents").await;
     sleep(2 * SECOND).await;
     s.cut();
     s.c.net.clear_intercept();
-
     assert!(!s.list().await.contains(&"last".into()));
     s.heal().await;
-    assert!(s.read("dir/whole").await == Some(noise(1, 1 << 20)));
-    assert_eq!(Vec::from_iter(s.machine.paths().into_iter().filter(|path| !path.ends_with('/'))), ["dir/last"]);
+
+    assert_eq!(s.read("dir/whole").await, Some("committed".into()));
+    assert_eq!(["dir/whole", "dir/last"].map(|path| s.machine.paths().contains(&path.into())), [false, true]);
 }
 
 #[tokio::test(start_paused = true)]
