@@ -170,11 +170,12 @@ impl Raw {
         assert!(matches!(self.send(&self.leader, Service::Shard, Message::new(&as_leader, Bytes::new())).await, Err(Error::Refused(_))));
         assert!(matches!(self.send(&self.leader, Service::Raft, Ok(Message::default())).await, Err(Error::Refused(_))));
 
-        // Every call of the cluster service, with zeroes in all fields. Only the probe, the two watches and `Health` are open to clients.
+        // Every call of the cluster service, with zeroes in all fields. Clients may only probe, watch, and ask for `Health` and `Hardware`.
         const HEALTH: u8 = 10;
         const LONG_WATCH: u8 = 15;
+        const HARDWARE: u8 = 16;
         let mut refusals = 0;
-        for variant in (2..32u8).filter(|variant| ![HEALTH, LONG_WATCH].contains(variant)) {
+        for variant in (2..32u8).filter(|variant| ![HEALTH, LONG_WATCH, HARDWARE].contains(variant)) {
             let request = Message::new(&(MapVersion::default(), variant, [0u8; 32]), Bytes::new());
             let Ok(response) = self.send(&self.leader, Service::Cluster, request).await else { continue };
             let (_, map, reply): (Option<Term>, Option<ClusterMap>, holdfast_fs_node::Result<()>) = response.value().unwrap();
