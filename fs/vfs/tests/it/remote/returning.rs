@@ -301,15 +301,17 @@ async fn after_a_lost_reply_a_whole_file_needs_nothing_and_a_deleted_one_does_no
 
 #[tokio::test(start_paused = true)]
 async fn a_file_that_the_first_command_of_a_lost_batch_has_committed_is_not_archived() {
-    let s = Scene::new().await;
+    let s = Scene::with(Config { batch_extents_max: 2, ..Config::default() }).await;
     let (vfs, before) = (Arc::downgrade(&s.a.vfs), s.a.metrics().vfs_publishes.get());
 
-    // The links do not fit into one command.
-    save(&s.a, s.dir, "whole", "committed").await;
-    for number in 0..720 {
-        s.a.symlink(WHO, s.dir, name(&number.to_string()), name(&"x".repeat(4000))).await.unwrap();
+    // The update needs several commands.
+    let old = s.a.find(s.dir, "old").await.unwrap().attr.node;
+    let update = (old, s.a.open_as(old, libc::O_WRONLY).await);
+    for number in 0..8 {
+        s.a.put_direct(update, number << 20, noise(number, 1 << 20)).await;
     }
-    save(&s.a, s.dir, "last", "contents").await;
+    save(&s.a, s.dir, "whole", "committed").await;
+    close(&s.a, update).await;
 
     s.c.net.intercept(move |sent| {
         let has_published = vfs.upgrade().is_some_and(|vfs| vfs.metrics().vfs_publishes.get() > before);
@@ -318,11 +320,11 @@ async fn a_file_that_the_first_command_of_a_lost_batch_has_committed_is_not_arch
     sleep(2 * SECOND).await;
     s.cut();
     s.c.net.clear_intercept();
-    assert!(!s.list().await.contains(&"last".into()));
+    assert_eq!(s.list().await, ["old", "whole"]);
     s.heal().await;
 
-    assert_eq!(s.read("dir/whole").await, Some("committed".into()));
-    assert_eq!(["dir/whole", "dir/last"].map(|path| s.machine.paths().contains(&path.into())), [false, true]);
+    assert!(s.read("dir/old").await.unwrap().len() < 8 << 20, "a later command is lost");
+    assert_eq!((s.read("dir/whole").await, s.machine.paths()), (Some("committed".into()), Vec::new()));
 }
 
 #[tokio::test(start_paused = true)]
