@@ -84,7 +84,12 @@ def test_a_released_cluster_migrates_without_its_database(work, name):
     """The snapshot, the other voters or etcd have the metadata of the old level."""
     with fixture(work, name) as c:
         c.unlock()
-        shutil.rmtree(Path(c.nodes[0].data if name in NODES else c.data, "meta"))
+        meta = Path(c.nodes[0].data if name in NODES else c.data, "meta")
+        if name == FSCRYPT:
+            # A process with two disks needs both copies of its log.
+            (meta / "state.redb").unlink()
+        else:
+            shutil.rmtree(meta)
         c.migrate()
 
         c.start()
