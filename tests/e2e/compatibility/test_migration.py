@@ -274,6 +274,8 @@ def test_a_reload_is_refused_until_the_previous_release_has_raised_the_level(wor
             assert len(held.read()) == 10
 
         assert f"from {RELEASED_LEVEL} to {NEWEST_LEVEL}" in c.admin("upgrade").stdout
+        # The successor has another S3 port.
+        c.restart()
         assert_whole(c)
 
 

@@ -81,6 +81,5 @@ def test_a_promoted_site_does_not_follow_an_older_primary_of_the_earlier_release
         new.catch_up(old)
         new.cli("replica", "promote", "home")
         new.put("newer")
-        new.follow("demote", old)
-        assert "older primary" in new.cli("replica", "sync", "home", check=False).stderr
+        assert "older primary" in new.follow("demote", old, check=False).stderr
         assert list(objects(new.s3, "home")) == ["newer"]
