@@ -129,7 +129,7 @@ def test_a_released_lingering_session_ends_and_its_token_still_squashes_root(wor
         squashed = c.lab.mount("squashed", "home", token=str(c.root / SQUASHED_TOKEN))
         assert Path(squashed.path("symlink")).read_bytes() == Path(c.path("symlink")).read_bytes()
         with pytest.raises(PermissionError):
-            Path(squashed.path("new")).touch()
+            Path(squashed.path("by-root")).touch()
 
 
 @pytest.mark.full

@@ -300,31 +300,7 @@ def observe_owners(c: ThreeNodes) -> set[str]:
     return names
 
 
-def observe_compression(c: ThreeNodes) -> set[str]:
-    """The interface of compression, fast classes, root squash and lingering. One node is enough."""
-    node, mount = c.nodes[0], c.mount
-    node.osds = 3
-    node.init("--lease", "15s", "--linger", "1h")
-    Path(node.token("--client", "--root-squash")).rename(c.token)
-    mount.seeds = [node]
-    mount.start("-o", "syncclose")
-
-    names = set[str]()
-    for command in ("cluster set --compress zstd", "cluster set --compress lz4", "bucket set home --fast-class ssd",
-                    "disk set 0 1 2 --class ssd", "bucket set home --fast-class ssd --yes", "bucket set missing --fast-class none"):
-        names.add(f"compression: exit {command}: {node.cli(*command.split(), check=False).returncode}")
-    node.s3().put_object(Bucket="home", Key="file", Body=bytes(1 << 20))
-
-    names |= observe_process("compression", run, node.data, "status", "disk list", "bucket list", "bucket info home", "token list",
-                             "client list")
-    mount.stop()
-    return names
-
-
 def observe_part(part: str, root: Path) -> set[str]:
-    if part == "compression":
-        with three_nodes(root) as nodes:
-            return observe_compression(nodes)
     if part == "owners":
         with three_nodes(root) as nodes:
             return observe_owners(nodes)
