@@ -1,5 +1,4 @@
 """What programs on other mounts meet after a remote mount has died."""
-import contextlib
 import os
 import re
 import signal
@@ -81,9 +80,8 @@ def test_a_killed_mount_ends_although_a_mapped_page_was_dirty_when_its_lease_end
 
     assert resident_pages() == 2
     with paused(node.process.pid):
-        wait_for("the end of the lease takes a page away", lambda: resident_pages() < 2)
-        with contextlib.suppress(AssertionError):
-            wait_for("the kernel has written both pages back", lambda: resident_pages() == 0 and not is_notifying(x.process.pid), 20)
+        # A thread that waits for the write-back outlives a kill on most kernels, and keeps the connection open.
+        wait_for("the end of the lease takes the pages away", lambda: resident_pages() == 0 and not is_notifying(x.process.pid), 30)
 
         x.process.kill()
         writer.kill()
