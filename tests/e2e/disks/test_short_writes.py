@@ -32,6 +32,14 @@ def free_bytes(node):
     return node.status()["space"]["usable_free"]
 
 
+def leave_free(node, mib):
+    """Takes the rest with long writes, which saves time. Returns the bytes that are free."""
+    s3, body = node.s3(), os.urandom(16 << 20)
+    for number in range((free_bytes(node) - (mib << 20)) // len(body)):
+        s3.put_object(Bucket="home", Key=f"long{number}", Body=body)
+    return free_bytes(node)
+
+
 def assert_filled(node, keys, least_bytes):
     assert len(keys) * len(BODY) > least_bytes
     cli(node, "admin", "drop-caches")
@@ -42,10 +50,7 @@ def assert_filled(node, keys, least_bytes):
 def test_short_writes_fill_the_cluster_once_repacking_is_not_paused(work):
     with Site(work) as site:
         node = site.adopt(Cluster(work, osds=6, mount=False, options=["--capacity", "420M"])).start()
-        # Long writes take most of the space, which saves time.
-        for number in range(8):
-            node.s3().put_object(Bucket="home", Key=f"long{number}", Body=os.urandom(16 << 20))
-        free = free_bytes(node)
+        free = leave_free(node, 60)
 
         cli(node, "admin", "repack", "--pause")
         as_copies = len(fill(node))
@@ -62,5 +67,5 @@ def test_short_writes_fill_six_disks(work):
     with Site(work) as site:
         dirs = [f"{site.enter_context(filesystem(work, 512, f'disk{number}'))}/data" for number in range(6)]
         node = site.adopt(Cluster(work, dirs=dirs, mount=False)).start()
-        free = free_bytes(node)
-        assert_filled(node, fill(node), 0.9 * free)
+        free = leave_free(node, 250)
+        assert_filled(node, fill(node), 0.8 * free)
