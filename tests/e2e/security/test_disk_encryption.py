@@ -445,7 +445,7 @@ def test_the_cache_of_a_remote_mount_is_encrypted(rack):
 def test_the_archive_of_an_evicted_mount_is_encrypted(rack, monkeypatch):
     disk = rack.disk()
     monkeypatch.setenv("HOLDFAST_ARCHIVE_DIR", str(disk.dir))
-    with Rig(rack.work) as rig:
+    with Rig(str(rack.work)) as rig:
         program = rig.serve("remote", "--disk-key-file", rack.key).program()
         rig.evict(program, "Path('planted-name').write_text('planted-content')")
         rig.status(lambda status: [each["may_return"] for each in status["archives"]] == [False])
