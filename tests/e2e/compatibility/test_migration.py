@@ -210,8 +210,10 @@ def test_the_first_startup_survives_a_kill_at_every_stage(work, name):
         c.migrate()
         command = [word for word in c.command() if word not in ("--mount", c.mnt)]
 
+        # A startup on etcd and a store may do nearly all its I/O on sockets.
+        call = "writev" if name.startswith("vault") else "io_uring_enter"
         for kills in itertools.count():
-            traced = killed_before("io_uring_enter", 2 ** kills, *command)
+            traced = killed_before(call, 2 ** kills, *command)
             with subprocess.Popen(traced, stdout=subprocess.PIPE, text=True, env=c.env, start_new_session=True) as process:
                 if "ready\n" in process.stdout:
                     os.killpg(process.pid, signal.SIGKILL)
