@@ -30,6 +30,7 @@ struct State {
     invalidations: BTreeMap<NodeId, u64>,
     /// Held during a file's write-back, for which an invalidation of that file waits.
     writing: BTreeMap<NodeId, Arc<tokio::sync::Mutex<()>>>,
+    has_written_back: bool,
     /// The stores that were written back, each with whether that succeeded.
     written: Vec<(WriteId, bool)>,
     stall: Option<(oneshot::Sender<()>, oneshot::Receiver<()>)>,
@@ -82,6 +83,7 @@ impl Kernel {
             let (offset, data) = ((page * PAGE_BYTES) as u64, Bytes::from(bytes));
             let args =
                 WriteArgs { node, handle, offset, data, append: false, direct: false, sync: false, kill_suidgid: false, from_cache: true };
+            self.0.state.lock().has_written_back = true;
             let is_written = vfs.write(args).await.is_ok();
             self.0.state.lock().written.extend(stores.into_iter().map(|id| (id, is_written)));
         }
@@ -92,6 +94,11 @@ impl Kernel {
         let ((begin, has_begun), (end, has_ended)) = (oneshot::channel(), oneshot::channel());
         self.0.state.lock().stall = Some((begin, has_ended));
         (has_begun, end)
+    }
+
+    /// Whether the mount has ever been given a mapped page.
+    pub fn has_written_back(&self) -> bool {
+        self.0.state.lock().has_written_back
     }
 
     pub fn take_written(&self) -> Vec<(WriteId, bool)> {

@@ -115,11 +115,21 @@ async fn sync_mounts(run: &Run) -> Result<bool, Broken> {
     let mut is_synced = true;
     for mount in run.clients.all() {
         let user = User::without_gate(run, mount.clone());
-        user.perform(user.close_kept()).await?;
-        user.perform(user.sync_mount(false)).await?;
-        // Only a directory's own sync collects the error for its lost changes.
-        user.perform(user.sync_names()).await?;
-        is_synced &= mount.access.power.during(mount.vfs.sync_all()).await == Some(Ok(()));
+        let synced = async {
+            user.perform(user.close_kept()).await?;
+            user.perform(user.sync_mount(false)).await?;
+            // Only a directory's own sync collects the error for its lost changes.
+            user.perform(user.sync_names()).await?;
+            Ok::<_, Broken>(mount.access.power.during(mount.vfs.sync_all()).await == Some(Ok(())))
+        };
+
+        // Only a mapped page is accepted without a promise of space. The sync then waits for the operator.
+        let waits_for_space = || mount.kernel.has_written_back() && mount.vfs.stop_awaits_space();
+        tokio::select! {
+            biased;
+            synced = Box::pin(synced) => is_synced &= synced?,
+            broken = Box::pin(live::free_space_if(run, waits_for_space)) => return Err(broken),
+        }
         told::check_evictions(run, &mount)?;
     }
     Ok(is_synced)

@@ -91,6 +91,18 @@ pub async fn keep_in_service(run: &Run) -> Broken {
     }
 }
 
+/// The operator deletes the ballast if `is_needed` holds after a minute. It ends only with an error.
+pub async fn free_space_if(run: &Run, is_needed: impl Fn() -> bool) -> Broken {
+    sleep(Duration::from_secs(60)).await;
+    if is_needed() {
+        run.note(format_args!("the operator frees space for a mapped page"));
+        if let Err(broken) = bulk::remove_all_ballast(run).await {
+            return broken;
+        }
+    }
+    std::future::pending().await
+}
+
 async fn restart(run: &Run, site: &Site, host: usize) -> Result<(), Broken> {
     if site.process().is_some() {
         for mount in run.clients.all().into_iter().filter(|mount| site_of(mount.place) == run.number_of(site)) {
