@@ -1,8 +1,8 @@
 //! The S3 access keys that `holdfast key create` makes, and the S3 settings of the whole cluster.
 
-use crate::BucketId;
 use crate::cluster::Secret;
 use crate::meta::Shape;
+use crate::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -45,6 +45,17 @@ pub struct KeyPolicy {
     pub document: String,
     /// A second policy that must allow each request too.
     pub boundary: Option<String>,
+}
+
+/// The folder of a link. Its key works only while the path still leads to this folder.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SharedFolder {
+    pub bucket: BucketId,
+    pub bucket_name: String,
+    /// It ends with a slash, or is empty for the whole bucket.
+    pub prefix: String,
+    /// `None` in a flat bucket, where a folder exists as long as a key has its prefix.
+    pub directory: Option<InodeId>,
 }
 
 /// Everything that is stored about one key.
