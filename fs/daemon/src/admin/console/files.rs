@@ -34,14 +34,45 @@ pub fn find(name: &str) -> Option<(&'static str, &'static str)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::collections::BTreeSet;
+
+    /// The names between `start` and the next quote.
+    fn named(text: &'static str, start: &'static str) -> impl Iterator<Item = &'static str> {
+        text.split(start).skip(1).filter_map(|rest| rest.split('"').next())
+    }
+
+    /// What a browser fetches before it can draw the page.
+    fn first_load(page: &'static str) -> BTreeSet<&'static str> {
+        let (mut found, mut left) = (BTreeSet::new(), vec![page]);
+        while let Some(name) = left.pop() {
+            let (content_type, text) = find(name).unwrap_or_else(|| panic!("{page:?} needs {name}"));
+            if !found.insert(name) {
+                continue;
+            }
+            left.extend(named(text, " from \"./"));
+            if content_type.starts_with("text/html") {
+                left.extend(named(text, " href=\"").chain(named(text, " src=\"")).filter(|name| !name.starts_with('#')));
+            }
+        }
+        found
+    }
 
     #[test]
-    fn the_files_are_complete_and_total_under_200_kib() {
-        for (name, text) in FILES {
-            for import in text.split(" from \"./").skip(1).filter_map(|rest| rest.split('"').next()) {
+    fn every_import_is_served() {
+        for &(name, text) in FILES {
+            for import in named(text, " from \"./").chain(named(text, "import(\"./")) {
                 assert!(find(import).is_some(), "{name} imports {import}");
             }
         }
-        assert!(FILES.iter().map(|(_, text)| text.len()).sum::<usize>() < 200 << 10);
+    }
+
+    /// The files are neither compressed nor cached, so every visit fetches them again. Load a rarely used page with `import()`.
+    #[test]
+    fn the_first_load_of_a_page_is_under_200_kib() {
+        for &(page, _) in FILES.iter().filter(|(name, _)| name.is_empty() || name.ends_with(".html")) {
+            let files = first_load(page);
+            let bytes: usize = files.iter().filter_map(|name| find(name)).map(|(_, text)| text.len()).sum();
+            assert!(files.contains("s3.js") && bytes < 200 << 10, "{page:?} loads {bytes} bytes in {files:?}");
+        }
     }
 }

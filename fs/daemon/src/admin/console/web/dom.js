@@ -150,6 +150,12 @@ export function breadcrumbs(start, top, prefix, linkTo) {
   return crumbs;
 }
 
+/** A browser does not repeat a failed import before the page is reloaded. @type {<T>(imported: Promise<T>) => Promise<T>} */
+export const loaded = (imported) =>
+  imported.catch((cause) => {
+    throw new Error("A part of the console could not be loaded. Reload the page", { cause });
+  });
+
 /** Asks `main.js` to draw the present page again. */
 export const refresh = () => dispatchEvent(new Event("refresh"));
 

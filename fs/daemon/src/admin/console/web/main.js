@@ -1,19 +1,19 @@
 // The frame of the console, and the choice of the page by the URL's fragment.
 
 import { read } from "./admin.js";
-import { bucketPage, bucketsPage } from "./buckets.js";
 import { ask } from "./dialogs.js";
-import { button, empty, h, messageOf, present, refresh } from "./dom.js";
+import { button, empty, h, loaded, messageOf, present, refresh } from "./dom.js";
 import { bucketListPage, folderPage } from "./files.js";
 import { healthBadge, healthBanner, watchHealth } from "./health.js";
-import { keysPage } from "./keys.js";
 import { finish, roleChoice } from "./provider.js";
 import { session, setAdmin, setKey } from "./session.js";
 import { redeem, signInPage } from "./sign-in.js";
-import { snapshotPage } from "./snapshot.js";
 import { watch } from "./status.js";
 import { cancelUploads, isUploading } from "./uploads.js";
 import { filesLink, prefixOf } from "./values.js";
+
+/** Only an administrator's browser loads these pages. */
+const administration = () => loaded(Promise.all([import("./buckets.js"), import("./keys.js"), import("./snapshot.js")]));
 
 /** `show` gets the parts of the path after the page's name. @type {Record<string, Page>} */
 const PAGES = {
@@ -25,12 +25,13 @@ const PAGES = {
   buckets: {
     title: "Buckets",
     needs: "admin",
-    show: (root, [bucket, name, ...rest]) => {
+    show: async (root, [bucket, name, ...rest]) => {
+      const [{ bucketPage, bucketsPage }, , { snapshotPage }] = await administration();
       if (name) return snapshotPage(root, { bucket, name }, prefixOf(rest));
       return bucket ? bucketPage(root, bucket) : bucketsPage(root);
     },
   },
-  keys: { title: "Keys", needs: "admin", show: keysPage },
+  keys: { title: "Keys", needs: "admin", show: async (root) => (await administration())[1].keysPage(root) },
   status: { title: "Status", needs: "admin", show: (root) => void watch(root, "Status", () => read("GetStatusPage")) },
 };
 /** @typedef {{title: string, needs: "key" | "admin", show: (root: HTMLElement, path: string[]) => unknown}} Page */
@@ -63,6 +64,8 @@ function drawFrame(current) {
     ...(labels.length ? [healthBadge, h("span", "muted", labels.join(" · ")), button("Sign out", signOut)] : []),
   );
   watchHealth(current !== "status");
+  // They are at hand when the server fails later. A page that needs them reports the error.
+  if (session.admin) administration().catch(() => {});
 }
 
 /** S3 requests are signed for paths at the root, so they cannot follow the page below a prefix. */
