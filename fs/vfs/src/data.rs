@@ -33,6 +33,7 @@ pub(crate) mod route;
 mod seek;
 pub(crate) mod shared;
 mod shorten;
+pub(crate) mod stream;
 mod strides;
 mod survival;
 mod throttle;

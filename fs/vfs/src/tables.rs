@@ -24,6 +24,7 @@ use dashmap::DashMap;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_client::Objects;
 use holdfast_objstore_proto::meta::{Bucket, Kind, TimeNs};
+use holdfast_objstore_proto::stripe::StripeSizes;
 use holdfast_objstore_proto::{Code, InodeId};
 use parking_lot::Mutex;
 use peers::Peers;
@@ -62,7 +63,7 @@ pub(crate) struct Tables {
     /// The code of new stripes. It replaces `bucket.code`, which is the code at the time of mounting.
     code: Mutex<Code>,
     /// The boot time until which the size of new stripes holds, and that size.
-    stripe_size: Mutex<(u64, Option<u32>)>,
+    stripe_size: Mutex<(u64, Option<StripeSizes>)>,
     next_handle: AtomicU64,
     pub stopping: AtomicBool,
     /// The shutdown needs no further session.
@@ -154,9 +155,13 @@ impl Tables {
 
     /// `None` where stripes are neither large nor shared.
     pub(crate) fn stripe_bytes(&self) -> Option<u32> {
+        self.stripe_sizes().map(|sizes| sizes.now)
+    }
+
+    pub(crate) fn stripe_sizes(&self) -> Option<StripeSizes> {
         let (now, mut size) = (self.clock.boot_ns(), self.stripe_size.lock());
         if now >= size.0 {
-            *size = (now + SIZE_AGE_NS_MAX, self.objects.stripe_sizes(self.code()).map(|sizes| sizes.now));
+            *size = (now + SIZE_AGE_NS_MAX, self.objects.stripe_sizes(self.code()));
         }
         size.1
     }

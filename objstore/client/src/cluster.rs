@@ -308,6 +308,10 @@ impl Objects for Cluster {
         self.profile().is_hard_disk && bucket.and_then(|bucket| self.bucket_class(bucket)).is_none_or(|class| class == DeviceClass::Hdd)
     }
 
+    fn puts_copies_on_flash(&self, bucket: BucketId, code: Code) -> bool {
+        self.flash_takes_copies(bucket, code)
+    }
+
     fn drop_caches(&self) {
         self.cache.clear();
     }

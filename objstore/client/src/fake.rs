@@ -70,6 +70,8 @@ struct State {
     bytes_max: u64,
     live: u64,
     stripe_bytes: Option<u32>,
+    on_hard_disks: bool,
+    has_fast_class: bool,
     /// Bytes per second, and when the writes so far will have ended.
     write_rate: Option<(u64, Instant)>,
 }
@@ -122,6 +124,8 @@ impl Fake {
             up: 6,
             bytes_max: 1 << 40,
             stripe_bytes: None,
+            on_hard_disks: false,
+            has_fast_class: false,
             write_rate: None,
             live: 0,
         };
@@ -198,7 +202,17 @@ impl Fake {
 
     /// Offers large and shared stripes of this size, on hard disks.
     pub fn set_stripe_bytes(&self, bytes: u32) {
+        self.set_flash_stripe_bytes(bytes);
+        self.state.lock().on_hard_disks = true;
+    }
+
+    /// The same on fast devices.
+    pub fn set_flash_stripe_bytes(&self, bytes: u32) {
         self.state.lock().stripe_bytes = Some(bytes);
+    }
+
+    pub fn add_fast_class(&self) {
+        self.state.lock().has_fast_class = true;
     }
 
     /// A power cut: what no answered flush named is gone.
@@ -361,11 +375,16 @@ impl Objects for Fake {
     }
 
     fn stripe_sizes(&self, _: Code) -> Option<StripeSizes> {
-        self.state.lock().stripe_bytes.map(|full| StripeSizes { full, now: full, is_narrowed: false, on_hard_disks: true })
+        let s = self.state.lock();
+        s.stripe_bytes.map(|full| StripeSizes { full, now: full, is_narrowed: false, on_hard_disks: s.on_hard_disks })
     }
 
     fn has_hard_disks(&self, _: Option<BucketId>) -> bool {
-        self.state.lock().stripe_bytes.is_some()
+        self.state.lock().on_hard_disks
+    }
+
+    fn puts_copies_on_flash(&self, _: BucketId, _: Code) -> bool {
+        self.state.lock().has_fast_class
     }
 
     fn drop_caches(&self) {}

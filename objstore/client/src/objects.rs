@@ -149,6 +149,11 @@ pub trait Objects: Send + Sync + 'static {
         false
     }
 
+    /// Whether a stripe of whole copies would go to the bucket's fast class now.
+    fn puts_copies_on_flash(&self, _: BucketId, _: Code) -> bool {
+        false
+    }
+
     /// Whether a local disk has answered all recent reads, so that a long read-ahead would hide no latency.
     fn reads_locally(&self) -> bool {
         false

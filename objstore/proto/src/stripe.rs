@@ -110,6 +110,15 @@ pub struct StripeSizes {
     pub on_hard_disks: bool,
 }
 
+impl StripeSizes {
+    /// Whether repacking leaves a stripe of `len` bytes alone. A wide code has so many shards that their index entries matter on every device.
+    pub fn is_large_enough(self, len: u32) -> bool {
+        const NARROW_BYTES_MAX: u32 = 16 << 20;
+        len > COPIES_BYTES_MAX
+            && if self.on_hard_disks || self.full > NARROW_BYTES_MAX { len > self.full / 2 } else { len >= self.full / 4 }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

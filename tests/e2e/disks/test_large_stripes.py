@@ -72,6 +72,25 @@ def test_shards_and_raw_bytes_at_16_4_after_packing(site, pattern, size):
         assert set(iter(lambda: file.read(piece), b"")) == {buffer[:]}
 
 
+@pytest.mark.parametrize("piece", [MIB, full(128 * KIB)])
+def test_repacking_finds_nothing_to_join_in_a_direct_stream(site, piece):
+    c = site.adopt(Cluster(site.work, osds=6, code="4+2", s3=False)).start()
+    buffer = mmap.mmap(-1, piece)
+    buffer.write(noise("stream", piece))
+
+    def write(name, offsets):
+        with open(os.open(c.path(name), os.O_CREAT | os.O_WRONLY | os.O_DIRECT), "wb", buffering=0) as file:
+            for offset in offsets:
+                os.pwrite(file.fileno(), buffer, offset)
+            os.fsync(file.fileno())
+        cli(c, "admin", "repack")
+        return c.status()["repack"]["copied_bytes"]
+
+    assert write("stream", range(0, 32 * MIB, piece)) == 0
+    assert Path(c.path("stream")).read_bytes() == buffer[:] * (32 * MIB // piece)
+    assert write("backwards", reversed(range(0, 16 * MIB, piece))) >= 8 * MIB
+
+
 def test_a_small_read_of_a_large_stripe_reads_one_block_or_k(site):
     c = site.adopt(Cluster(site.work, code="4+2", options=["--memory", "1G"])).start()
     data = noise("object", 16 * MIB)

@@ -98,6 +98,9 @@ impl Objects for Hung {
     fn has_hard_disks(&self, bucket: Option<BucketId>) -> bool {
         self.inner.has_hard_disks(bucket)
     }
+    fn puts_copies_on_flash(&self, bucket: BucketId, code: Code) -> bool {
+        self.inner.puts_copies_on_flash(bucket, code)
+    }
     fn reads_locally(&self) -> bool {
         self.inner.reads_locally()
     }

@@ -6,6 +6,8 @@
 //! A short stripe is stored as copies. While compaction sweeps the file, each stored byte causes further copying, so a batch then waits
 //! briefly until it is long enough to be coded. It stops trying if the program has too few writes in flight.
 //!
+//! Only copies go to a bucket's fast class. While that takes them, a batch ends before it would be coded, and needs no slot.
+//!
 //! The stripe is immutable like any other, so fencing, repair and scrub treat it no differently. A batch never spans files,
 //! because one Publish must bring all extents of a stripe.
 
@@ -20,7 +22,7 @@ use holdfast_objstore_proto::stripe::COPIES_BYTES_MAX;
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
 /// Larger writes get a stripe of their own, which needs no copy.
 pub(crate) const BATCHED_WRITE_BYTES_MAX: usize = 64 << 10;
@@ -55,6 +57,7 @@ impl Default for Batcher {
     }
 }
 
+#[derive(Default)]
 struct Batch {
     /// The session that all members belong to.
     generation: u64,
@@ -65,6 +68,23 @@ struct Batch {
     followers: Vec<oneshot::Sender<Result<()>>>,
     /// Tells a waiting leader that the batch is long enough to be coded.
     filled: Option<oneshot::Sender<()>>,
+    /// It ended early, to stay on the fast class.
+    is_cut: bool,
+    /// Tells that to a leader which waits for a slot.
+    cut: Option<oneshot::Sender<()>>,
+}
+
+impl Batch {
+    fn is_full(&self) -> bool {
+        self.is_cut || self.bytes > COPIES_BYTES_MAX as usize
+    }
+
+    fn wake_leader(&mut self) {
+        let (is_cut, is_full) = (self.is_cut, self.is_full());
+        for leader in [self.cut.take_if(|_| is_cut), self.filled.take_if(|_| is_full)].into_iter().flatten() {
+            let _ = leader.send(());
+        }
+    }
 }
 
 enum Role {
@@ -73,38 +93,57 @@ enum Role {
 }
 
 impl Batcher {
-    fn join(&self, generation: u64, write: Departed, kill_suidgid: bool) -> Role {
+    fn join(&self, generation: u64, write: Departed, kill_suidgid: bool, is_on_flash: impl FnOnce() -> bool) -> Role {
         let bytes = write.bytes();
 
         let mut open = self.open.lock();
         if let Some(batch) = open.upgrade() {
             let mut batch = batch.lock();
             let fits = (1..BATCH_WRITES_MAX).contains(&batch.writes.len()) && batch.bytes + bytes <= BATCH_BYTES_MAX;
-            if fits && batch.generation == generation {
+            let would_be_coded = !batch.is_full() && batch.bytes + bytes > COPIES_BYTES_MAX as usize;
+
+            if fits && would_be_coded && is_on_flash() {
+                batch.is_cut = true;
+                batch.wake_leader();
+            } else if fits && batch.generation == generation {
                 let (sender, receiver) = oneshot::channel();
                 batch.bytes += bytes;
                 batch.kill_suidgid |= kill_suidgid;
                 batch.writes.push(write);
                 batch.followers.push(sender);
-                if batch.bytes > COPIES_BYTES_MAX as usize
-                    && let Some(leader) = batch.filled.take()
-                {
-                    let _ = leader.send(());
-                }
+                batch.wake_leader();
                 return Role::Follower(receiver);
             }
         }
 
-        let batch =
-            Arc::new(Mutex::new(Batch { generation, bytes, kill_suidgid, writes: vec![write], followers: Vec::new(), filled: None }));
+        let batch = Arc::new(Mutex::new(Batch { generation, bytes, kill_suidgid, writes: vec![write], ..Batch::default() }));
         *open = Arc::downgrade(&batch);
         Role::Leader(batch)
+    }
+
+    /// `None` for a batch that was cut. It cannot grow, so it would gain nothing by waiting.
+    async fn slot(&self, batch: &Mutex<Batch>) -> Option<SemaphorePermit<'_>> {
+        if let Ok(slot) = self.slots.try_acquire() {
+            return Some(slot);
+        }
+
+        let (sender, cut) = oneshot::channel();
+        {
+            let mut batch = batch.lock();
+            batch.cut = Some(sender);
+            batch.wake_leader();
+        }
+        tokio::select! {
+            biased;
+            slot = self.slots.acquire() => slot.ok(),
+            _ = cut => None,
+        }
     }
 
     async fn fill(&self, batch: &Mutex<Batch>) {
         let filled = {
             let (mut batch, mut filling) = (batch.lock(), self.filling.lock());
-            if batch.bytes > COPIES_BYTES_MAX as usize || filling.skips_left > 0 {
+            if batch.is_full() || filling.skips_left > 0 {
                 filling.skips_left = filling.skips_left.saturating_sub(1);
                 return;
             }
@@ -131,7 +170,8 @@ async fn linger(batch: &Mutex<Batch>) {
 impl Writer {
     /// Writes `write` to the devices together with its concurrent neighbours. The batch completes even if this future is dropped.
     pub(super) async fn write_batched(&self, s: &Arc<Session>, inode: &Arc<Inode>, write: Departed, kill_suidgid: bool) -> Result<()> {
-        match inode.batcher.join(s.generation, write, kill_suidgid) {
+        let is_on_flash = || self.tables.objects.puts_copies_on_flash(self.tables.bucket.id, self.tables.code());
+        match inode.batcher.join(s.generation, write, kill_suidgid, is_on_flash) {
             Role::Follower(result) => {
                 self.tables.metrics().vfs_writes_batched.inc();
                 result.await.unwrap_or(Err(Error::Io))
@@ -144,7 +184,7 @@ impl Writer {
     }
 
     async fn lead(&self, s: &Session, inode: &Inode, batch: &Mutex<Batch>) -> Result<()> {
-        let _slot = inode.batcher.slots.acquire().await;
+        let _slot = inode.batcher.slot(batch).await;
         if s.meta.write_rate_limit(inode.ino, COPIES_BYTES_MAX).is_some() {
             inode.batcher.fill(batch).await;
         }
@@ -172,8 +212,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_lone_writer_soon_stops_waiting_for_company() {
-        let batch =
-            Mutex::new(Batch { generation: 0, bytes: 4096, kill_suidgid: false, writes: Vec::new(), followers: Vec::new(), filled: None });
+        let batch = Mutex::new(Batch { bytes: 4096, ..Batch::default() });
         let (batcher, mut waits) = (Batcher::default(), 0);
         for _ in 0..10_000 {
             let began = Instant::now();

@@ -42,8 +42,10 @@ impl Behind {
         self.is_stream
     }
 
-    pub fn window(&self, stripes_in_flight_max: usize) -> usize {
-        if self.is_slow() { LONG_WINDOW } else { (stripes_in_flight_max / 2).clamp(WINDOW, LONG_WINDOW) }
+    /// The stripes in flight, if each has this many `writes`. With two, the devices write one while the next is coded.
+    pub fn window(&self, stripes_in_flight_max: usize, writes: usize) -> usize {
+        let window = if self.is_slow() { LONG_WINDOW } else { (stripes_in_flight_max / 2).clamp(WINDOW, LONG_WINDOW) };
+        window.div_ceil(writes).max(2)
     }
 
     /// Time in which several writes wait counts once. The verdict thus follows the devices' rate, and not the length of a queue.
@@ -64,7 +66,7 @@ mod tests {
         fast.waited(SAMPLE_BYTES, 0..SAMPLE_BYTES / 2);
         slow.waited(SAMPLE_BYTES, 0..SAMPLE_BYTES * 4);
         slow.waited(SAMPLE_BYTES, 0..0);
-        assert_eq!((fast.window(8), slow.window(8)), (WINDOW, LONG_WINDOW));
+        assert_eq!((fast.window(8, 1), slow.window(8, 1), fast.window(8, 4)), (WINDOW, LONG_WINDOW, 2));
     }
 
     #[test]

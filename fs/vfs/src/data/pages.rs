@@ -4,8 +4,11 @@
 //! needs is known ([`Pages::plan`]) before it is charged and applied.
 //! What it leaves out: when to write back (writeback), and the order against writes in flight (pending).
 
+mod held;
+
 use crate::budget::DirtyCharge;
 use bytes::Bytes;
+use held::Buffer;
 use holdfast_objstore_base::backlog::Admitted;
 use holdfast_objstore_base::buf::AlignedBuf;
 use holdfast_objstore_base::units::block_up;
@@ -21,7 +24,7 @@ pub const JOINED_RUNS_MAX: usize = 64;
 const STREAM_BYTES: u64 = 1 << 20;
 
 struct Run {
-    buf: AlignedBuf,
+    buf: Buffer,
     /// `None` only when the budget was smaller than one request.
     charge: Option<DirtyCharge>,
     space: Reservation,
@@ -133,7 +136,7 @@ impl Pages {
                 Step::Over { run, at, n } => {
                     let r = self.runs.get_mut(&run).expect("planned under this lock");
                     let skip = (at - run) as usize;
-                    r.buf[skip..skip + n].copy_from_slice(&data[from..from + n]);
+                    r.buf.to_mut()[skip..skip + n].copy_from_slice(&data[from..from + n]);
                     from += n;
                 }
                 Step::Grow { run, n, capacity } => {
@@ -143,7 +146,7 @@ impl Pages {
                         let mut buf = AlignedBuf::for_overwrite(capacity as usize);
                         buf.padded_mut()[..len].copy_from_slice(&r.buf);
                         copied += len as u64;
-                        r.buf = buf;
+                        r.buf = Buffer::Own(buf);
                         self.bytes += capacity - have;
                         let more = charge.as_mut().and_then(|c| c.split(capacity - have));
                         match (&mut r.charge, more) {
@@ -151,8 +154,9 @@ impl Pages {
                             (none, more) => *none = none.take().or(more),
                         }
                     }
-                    r.buf.set_len(len + n);
-                    r.buf[len..len + n].copy_from_slice(&data[from..from + n]);
+                    let buf = r.buf.to_mut();
+                    buf.set_len(len + n);
+                    buf[len..len + n].copy_from_slice(&data[from..from + n]);
                     from += n;
                 }
                 Step::New { at, n, capacity } => {
@@ -161,7 +165,7 @@ impl Pages {
                     buf.copy_from_slice(&data[from..from + n]);
                     let charge = charge.as_mut().and_then(|c| c.split(capacity));
                     self.bytes += buf.capacity() as u64;
-                    self.runs.insert(at, Run { buf, charge, space: Reservation::default() });
+                    self.runs.insert(at, Run { buf: Buffer::Own(buf), charge, space: Reservation::default() });
                     from += n;
                 }
             }
@@ -276,7 +280,7 @@ impl Pages {
             } else {
                 let keep = (size - start) as usize;
                 if keep < run.buf.len() {
-                    self.runs.get_mut(&start).expect("just seen").buf.set_len(keep);
+                    self.runs.get_mut(&start).expect("just seen").buf.to_mut().set_len(keep);
                 }
                 break;
             }

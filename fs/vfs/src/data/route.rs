@@ -11,7 +11,7 @@ pub(crate) enum Route {
     Buffered,
     /// Answered when the devices have it, or when it has its place in the next Publish.
     Direct,
-    /// On its way to the devices without a copy, and answered at once. An error arrives as that of a buffered write does.
+    /// Held or on its way to the devices without a copy, and answered at once. An error arrives as that of a buffered write does.
     Behind,
 }
 
@@ -31,7 +31,7 @@ pub(crate) struct Conditions {
     pub is_tight: bool,
     /// The mount option, unless another client waits for the file.
     pub may_write_behind: bool,
-    /// It continues a stream to devices that gain more from large stripes than a copy costs.
+    /// It continues a stream that needs a copy to fill its stripes.
     pub gathers: bool,
 }
 

@@ -5,14 +5,16 @@
 
 use crate::data::Writer;
 use crate::data::batch::BATCHED_WRITE_BYTES_MAX;
+use crate::data::pages::Frozen;
 use crate::data::pending::whole;
 use crate::data::route::Durability;
-use crate::data::writeback::Storage;
+use crate::data::stream::{self, Striping};
+use crate::data::writeback::{Departed, Storage};
 use crate::handle::Handle;
 use crate::inode::{Inode, State};
 use crate::kernel::ordering::ChangeId;
 use crate::types::{Error, Result, WriteArgs};
-use holdfast_objstore_base::exec;
+use holdfast_objstore_base::{exec, failpoint};
 use holdfast_objstore_client::space::{Reservation, buffered_cost};
 use holdfast_objstore_proto::meta::CHUNK_BYTES;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
@@ -86,11 +88,14 @@ impl Admitted<'_> {
 }
 
 impl Writer {
-    pub(crate) fn gathers(&self, write: &Admitted<'_>) -> bool {
-        let Some(mut behind) = write.handle.map(|handle| handle.behind.lock()) else { return false };
-        behind.continues_stream(write.args.offset, write.len)
-            && (behind.is_slow() || self.tables.objects.has_hard_disks(Some(self.tables.bucket.id)))
-            && self.tables.stripe_bytes().is_some()
+    /// Call it for each large direct write.
+    pub(crate) fn striping(&self, write: &Admitted<'_>) -> Striping {
+        let Some(mut behind) = write.handle.map(|handle| handle.behind.lock()) else { return Striping::Alone };
+        let is_stream = behind.continues_stream(write.args.offset, write.len);
+        let Some(sizes) = self.tables.stripe_sizes().filter(|_| is_stream) else { return Striping::Alone };
+
+        let is_slow = behind.is_slow() || self.tables.objects.has_hard_disks(Some(self.tables.bucket.id));
+        stream::choose(write.args.offset, write.len, self.tables.code().k.into(), sizes, is_slow)
     }
 
     fn touch_for(&self, write: &Admitted<'_>, st: &mut State) {
@@ -108,33 +113,64 @@ impl Writer {
         }
     }
 
-    /// Starts the flight, and waits until it is within the handle's window. It waits for the devices if memory is short.
-    pub(crate) async fn write_behind(&self, write: &Admitted<'_>, space: &mut Reservation) -> Result<bool> {
+    /// Keeps `run` as a data shard. Returns the runs that leave without a full stripe, and the stripe that it completes.
+    fn hold(&self, inode: &Arc<Inode>, st: &mut State, run: Frozen, shards: usize) -> (Vec<Departed>, Option<Departed>) {
+        let was_clean = st.data.pages.is_empty();
+        st.data.pages.stripe_bytes = self.tables.stripe_bytes().unwrap_or(0);
+        let leaving = st.data.pages.hold(run, shards);
+
+        if was_clean || !leaving.stripe.is_empty() {
+            st.data.dirty_since = self.tables.clock.boot_ns();
+        }
+        self.pressable(inode, st);
+
+        let others = st.depart_runs(inode, leaving.others);
+        if leaving.stripe.is_empty() {
+            return (others, None);
+        }
+        failpoint::reached("vfs.held_stripe");
+        (others, Some(st.depart_together(inode, leaving.stripe)))
+    }
+
+    /// Starts the flight or holds the buffer, and waits until the flights are within the handle's window. It waits for the devices if
+    /// memory is short.
+    pub(crate) async fn write_behind(&self, write: &Admitted<'_>, space: &mut Reservation, striping: Striping) -> Result<bool> {
         let charge = self.tables.budget.try_charge(write.len).filter(|_| write.len <= STRIPE_BYTES_MAX.into());
         let Some(charge) = charge else { return self.write_direct(write).await };
         let (s, inode) = (self.delegations.session().await?, write.inode);
-        let (below, departed, mark) = {
+        let (below, departed, shards, mark) = {
             let mut st = inode.state.lock();
             let Some(at) = write.start(&st)?.filter(|_| !s.is_over()) else { return Ok(false) };
             let range = at..at + write.len;
             write.place(&mut st, at);
             // What is dirty there is older: it departs first, so that this write lies over it.
             let below = st.data.pages.take_overlapping(range.clone());
-            let below = st.depart_runs(inode, below);
+            let mut below = st.depart_runs(inode, below);
             // The bytes lie in one of the binding's few receive buffers.
             st.data.stop_keeping();
-            let mut departed = st.depart(inode, whole(at, write.args.data.clone()), vec![charge], true);
-            departed.space = std::mem::take(space);
+
+            let run = Frozen { offset: at, data: write.args.data.clone(), charge: Some(charge), space: std::mem::take(space) };
+            let (departed, shards) = match striping {
+                // An append may start elsewhere than the kernel has guessed.
+                Striping::Held(shards) if at == write.args.offset => {
+                    let (others, stripe) = self.hold(inode, &mut st, run, shards);
+                    below.extend(others);
+                    (stripe, shards)
+                }
+                _ => (Some(st.depart_together(inode, vec![run])), 1),
+            };
+
             st.wrote(range.end, self.tables.now(), write.args.kill_suidgid);
             st.kept_meanwhile(&range);
             self.touch_for(write, &mut st);
-            (below, departed, st.data.unpublished.mark())
+            (below, departed, shards, st.data.unpublished.mark())
         };
         self.tables.metrics().vfs_writes_behind.inc();
         self.launch(&s, below);
-        self.launch_unqueued(&s, departed);
+        departed.into_iter().for_each(|departed| self.launch_unqueued(&s, departed));
+
         let (window, began) = (
-            write.handle.map_or(1, |handle| handle.behind.lock().window(self.tables.config.stripes_in_flight_max)),
+            write.handle.map_or(1, |handle| handle.behind.lock().window(self.tables.config.stripes_in_flight_max, shards)),
             self.tables.clock.boot_ns(),
         );
         // The write is accepted. In a stall, the next one is refused.

@@ -66,6 +66,10 @@ impl Objects for BehindMount {
         self.objects.has_hard_disks(bucket)
     }
 
+    fn puts_copies_on_flash(&self, bucket: BucketId, code: Code) -> bool {
+        self.objects.puts_copies_on_flash(bucket, code)
+    }
+
     fn drop_caches(&self) {
         self.objects.drop_caches()
     }

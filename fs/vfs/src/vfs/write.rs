@@ -3,6 +3,7 @@
 use crate::data::batch::BATCHED_WRITE_BYTES_MAX;
 use crate::data::full::WriteSpace;
 use crate::data::route::{self, Conditions, Durability, Route};
+use crate::data::stream::Striping;
 use crate::data::write::{Admitted, FILE_BYTES_MAX};
 use crate::delegations::acquire::Mode;
 use crate::handle::Handle;
@@ -201,7 +202,8 @@ impl Vfs {
         self.check_session(write)?;
 
         let may_write_behind = self.tables.config.write_behind && !inode.state.lock().lease.is_recalled();
-        let gathers = args.direct && args.data.len() > BATCHED_WRITE_BYTES_MAX && self.writer.gathers(write);
+        let striping = if args.direct && args.data.len() > BATCHED_WRITE_BYTES_MAX { self.writer.striping(write) } else { Striping::Alone };
+        let gathers = striping == Striping::Gathered;
         let is_taken = match route::choose(args, write.durability, Conditions { is_delegated, is_tight, may_write_behind, gathers }) {
             Route::Through => {
                 let is_written = Box::pin(self.writer.write_through(write, reservation)).await?;
@@ -220,7 +222,7 @@ impl Vfs {
                 s.stall.cancels(pin!(self.writer.write_buffered(write, &mut reservation))).await??
             }
             Route::Direct => self.writer.write_direct(write).await?,
-            Route::Behind => Box::pin(self.writer.write_behind(write, &mut reservation)).await?,
+            Route::Behind => Box::pin(self.writer.write_behind(write, &mut reservation, striping)).await?,
         };
         drop(reservation);
         if is_taken {

@@ -2,7 +2,7 @@
 
 use crate::rig::*;
 use futures::future::join_all;
-use futures::poll;
+use futures::{FutureExt, poll};
 use holdfast_fs_vfs::{Config, Error, HandleId, NodeId, WriteArgs};
 use holdfast_objstore_base::sim::Rng;
 use holdfast_objstore_client::fake::Point;
@@ -35,6 +35,29 @@ async fn writes_behind_a_busy_device_share_one_stripe_and_wait_for_it() {
     for i in 0..32 {
         assert_eq!(mount.get(file, i * 8192, 4096).await, [i as u8; 4096]);
     }
+}
+
+#[tokio::test]
+async fn with_a_fast_class_every_batch_stays_short_enough_for_it_and_none_waits_for_another() {
+    let rig = Rig::new().await;
+    rig.fake.add_fast_class();
+    let mount = rig.mount().await;
+    let file = prepared(&mount).await;
+
+    let busy = rig.fake.hold(Point::Write);
+    let mut writes: Vec<_> = (0..16).map(|i| Box::pin(mount.write(direct(&mount, file, i << 15, vec![i as u8; 16 << 10])))).collect();
+    writes.iter_mut().for_each(|write| assert!(write.now_or_never().is_none()));
+
+    // Two lone writes have the slots, three batches are cut, and the last one waits.
+    let resume = async {
+        rig.fake.parked(Point::Write, 5).await;
+        drop(busy);
+    };
+    assert_eq!(soon(async { futures::join!(join_all(writes), resume) }).await.0, [Ok(16 << 10); 16]);
+
+    let mut kibibytes: Vec<u32> = rig.fake.stripes().iter().map(|stripe| stripe.len >> 10).filter(|kib| *kib > 0).collect();
+    kibibytes.sort_unstable();
+    assert_eq!(kibibytes, [16, 16, 32, 64, 64, 64]);
 }
 
 #[tokio::test]

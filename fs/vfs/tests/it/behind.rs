@@ -3,6 +3,7 @@
 use crate::rig::*;
 use futures::poll;
 use holdfast_fs_vfs::{Config, Error, HandleId, NodeId, WriteArgs};
+use holdfast_objstore_base::failpoint;
 use holdfast_objstore_client::fake::Point;
 
 const MIB: usize = 1 << 20;
@@ -76,4 +77,72 @@ async fn a_synchronous_write_and_a_mount_without_write_behind_wait_for_the_devic
         drop(busy);
         assert_eq!((soon(write).await, mount.metrics().vfs_writes_behind.get()), (Ok(MIB as u32), 0));
     }
+}
+
+async fn flash_rig() -> Rig {
+    let rig = Rig::new().await;
+    rig.fake.set_flash_stripe_bytes(16 << 20);
+    rig
+}
+
+fn mebibytes(rig: &Rig) -> Vec<u32> {
+    rig.fake.stripes().iter().map(|stripe| stripe.len >> 20).collect()
+}
+
+#[tokio::test]
+async fn a_direct_stream_to_flash_fills_stripes_without_a_copy() {
+    let _reached = failpoint::must_reach(&["vfs.held_stripe"]);
+    let rig = flash_rig().await;
+    let mount = rig.mount().await;
+    let file = mount.file("f").await;
+
+    for number in [0, 1, 2, 4, 3, 6, 5, 7, 8, 9] {
+        soon(mount.write(large(&mount, file, number))).await.unwrap();
+    }
+    assert_eq!((mount.size(file.0).await, mount.get(file, 9 * MIB as u64 - 1, 2).await), (10 * MIB as u64, vec![9, 10]));
+
+    soon(mount.fsync(file.1, false)).await.unwrap();
+    rig.fake.crash();
+    assert_eq!((mebibytes(&rig), mount.dirty_bytes(), mount.metrics().vfs_copied.get()), (vec![4, 4, 2], 0, 0));
+
+    let other = rig.mount().await;
+    let node = other.find(holdfast_fs_vfs::ROOT, "f").await.unwrap().attr.node;
+    assert!(other.all(node).await == (1..=10).flat_map(|byte| vec![byte; MIB]).collect::<Vec<u8>>());
+}
+
+#[tokio::test]
+async fn a_held_stream_waits_behind_two_stripes_and_a_failure_leaves_no_hole() {
+    let rig = flash_rig().await;
+    let mount = rig.mount().await;
+    let file = mount.file("f").await;
+    mount.write(large(&mount, file, 0)).await.unwrap();
+    mount.fsync(file.1, false).await.unwrap();
+
+    let busy = rig.fake.hold(Point::Write);
+    rig.fake.fail_next(Point::Write, holdfast_objstore_client::Error::Fenced { stripe: Default::default() });
+    for number in 1..12 {
+        soon(mount.write(large(&mount, file, number))).await.unwrap();
+    }
+    let mut last = Box::pin(mount.write(large(&mount, file, 12)));
+    assert!(poll!(&mut last).is_pending());
+    soon(rig.fake.parked(Point::Write, 3)).await;
+    assert!(poll!(&mut last).is_pending());
+
+    drop(busy);
+    let results = [soon(last).await.map(drop), soon(mount.fsync(file.1, false)).await];
+    assert!(results.contains(&Err(Error::Io)));
+    assert_eq!(mount.size(file.0).await, MIB as u64);
+}
+
+#[tokio::test]
+async fn a_direct_stream_of_shorter_writes_fills_full_stripes() {
+    let rig = flash_rig().await;
+    let mount = rig.mount().await;
+    let file = mount.file("f").await;
+
+    for number in 0..128 {
+        mount.put_direct(file, number << 17, vec![number as u8; 128 << 10]).await;
+    }
+    soon(mount.fsync(file.1, false)).await.unwrap();
+    assert_eq!(mebibytes(&rig), [16]);
 }

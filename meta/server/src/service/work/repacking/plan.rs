@@ -15,13 +15,6 @@ pub(super) struct Sorted {
 }
 
 /// A hard disk gains from every doubling of its shards. Other devices gain nothing above a quarter of a full shard, and wear with each copy.
-/// A wide code has so many shards that their index entries matter on every device.
-fn is_large_enough(len: u32, sizes: StripeSizes) -> bool {
-    const NARROW_BYTES_MAX: u32 = 16 << 20;
-    len > COPIES_BYTES_MAX
-        && if sizes.on_hard_disks || sizes.full > NARROW_BYTES_MAX { len > sizes.full / 2 } else { len >= sizes.full / 4 }
-}
-
 pub(super) fn sort(group: Gathered, sizes: Option<StripeSizes>) -> Sorted {
     let empty = Gathered { places: Vec::new(), bytes: 0, ..group };
     let mut sorted = Sorted { too_long: empty.clone(), too_short: empty, large_enough: Vec::new() };
@@ -29,7 +22,7 @@ pub(super) fn sort(group: Gathered, sizes: Option<StripeSizes>) -> Sorted {
         let stored_len = place.sources().map(|(stripe, _)| stripe.len).max().unwrap_or(0);
         if group.code.is_some_and(|code| stored_len > full_stripe_bytes(code)) {
             sorted.too_long.places.push(place);
-        } else if sizes.is_some_and(|sizes| is_large_enough(stored_len, sizes) || place.len > sizes.full) {
+        } else if sizes.is_some_and(|sizes| sizes.is_large_enough(stored_len) || place.len > sizes.full) {
             sorted.large_enough.extend(place.sources().map(|(stripe, _)| stripe.id));
         } else {
             sorted.too_short.places.push(place);

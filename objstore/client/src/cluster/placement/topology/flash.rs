@@ -9,6 +9,7 @@ use crate::cluster::placement::plan::{Known, Plan};
 use crate::cluster::slot::Slot;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_ec::placement::Rule;
+use holdfast_objstore_proto::stripe::COPIES_BYTES_MAX;
 use holdfast_objstore_proto::topology::DeviceClass;
 use holdfast_objstore_proto::{BucketId, Code, OsdId, StripeId};
 
@@ -39,6 +40,11 @@ impl Cluster {
         let elsewhere = self.rule(copies, self.avoided(copies, known.class)).survival();
         // A spare could be on the host of another copy. The next round compares again.
         (plan.code == copies && plan.survival().covers(elsewhere)).then(|| Plan { spares: Default::default(), ..plan })
+    }
+
+    pub(crate) fn flash_takes_copies(&self, bucket: BucketId, code: Code) -> bool {
+        let known = Known { class: self.bucket_class(bucket), fast_class: self.fast_class(bucket), ..Known::default() };
+        self.plan_on_flash(StripeId::default(), code.copies(), COPIES_BYTES_MAX, &known).is_some()
     }
 
     /// The buckets whose flash has a device that is over half full.
