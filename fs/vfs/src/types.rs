@@ -558,4 +558,6 @@ pub struct Task {
     pub started_ns: u64,
     /// Its memory does not come from the next task of the lineage.
     pub begins_program: bool,
+    /// It is a thread of the kernel's NFS server.
+    pub is_nfs_server: bool,
 }

@@ -365,7 +365,8 @@ impl VfsAdapter {
                     flags: o.flags & !libc::RENAME_WHITEOUT,
                 };
                 let is_plain = args.flags == o.flags;
-                let rename = async { if is_plain { vfs.rename(args).await } else { vfs.rename_with_whiteout(caller, args).await } };
+                let rename =
+                    async { if is_plain { vfs.rename_for(caller, args).await } else { vfs.rename_with_whiteout(caller, args).await } };
                 empty(vfs.authored(c.pid, rename, |()| None).await)
             }),
             Op::Statfs(o) => later(async move { Reply::Statfs(translate::statfs(&vfs.statfs_at(node(o.ino)).await)) }),

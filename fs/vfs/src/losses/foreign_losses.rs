@@ -148,6 +148,13 @@ impl Losses {
         }
     }
 
+    /// The boot time after which a program must have started to be exempt from the file's losses.
+    pub(super) fn exempt_after_ns(&self, inode: &Inode) -> u64 {
+        let st = inode.state.lock();
+        let pending = self.foreign_losses.pending.lock().get(&inode.ino).copied();
+        pending.unwrap_or(0).max(st.errors.lost_ns)
+    }
+
     /// Whether the file may lack another mount's writes, and no descriptor has reported that.
     pub(crate) fn has_foreign_loss(&self, inode: &Inode) -> bool {
         let st = inode.state.lock();

@@ -2,8 +2,12 @@
 //!
 //! The report of a loss comes a lease after the death, and a successor usually starts sooner. A program cannot have seen the lost writes
 //! if it started after the leader's last contact with that mount, and had neither data nor locks of the file before the report.
+//!
+//! An NFS server that started that late has a new write verifier, so its clients send their unsynced writes again.
+//! They learn that from the answer to a sync, which must therefore succeed even before the server has moved any data.
 
 use crate::handle::Handle;
+use crate::inode::Inode;
 use crate::losses::Losses;
 use crate::types::Task;
 use futures::future::join_all;
@@ -24,6 +28,12 @@ const PROGRAMS_MAX: usize = 1024;
 /// Whether each exempt program, by its start and its id, has moved data of a file with a loss.
 #[derive(Default)]
 pub(crate) struct Successors(Mutex<BTreeMap<(u64, u32), Arc<AtomicBool>>>);
+
+impl Task {
+    fn is_nfs_server_since(&self, lost_ns: u64) -> bool {
+        self.is_nfs_server && self.started_ns > lost_ns
+    }
+}
 
 impl Losses {
     /// For each file, the boot time after which a program must have started to be exempt.
@@ -60,10 +70,19 @@ impl Losses {
         let is_opener = lineage.first().is_some_and(|task| task.started_ns <= handle.opened_ns);
         let program = lineage.iter().find(|task| task.begins_program);
 
-        if let Some(program) = program.filter(|program| is_opener && program.started_ns > lost_ns) {
+        if is_opener && lineage[0].is_nfs_server_since(lost_ns) {
+            handle.program_has_data.get_or_init(|| Arc::new(AtomicBool::new(true)));
+            handle.skip_errors(seq);
+        } else if let Some(program) = program.filter(|program| is_opener && program.started_ns > lost_ns) {
             handle.program_has_data.get_or_init(|| self.data_flag_of(program));
             handle.skip_errors(seq);
         }
+    }
+
+    /// Whether `thread` belongs to an NFS server that started after the file's losses.
+    pub(crate) async fn is_later_nfs_server(&self, thread: u32, inode: &Inode) -> bool {
+        let lineage = self.tables.notify.lineage(thread).await;
+        lineage.first().is_some_and(|task| task.is_nfs_server_since(self.exempt_after_ns(inode)))
     }
 
     /// Redis reads its log through one descriptor, and may sync another before it has appended anything.

@@ -15,16 +15,21 @@ use std::sync::atomic::Ordering;
 
 impl Names {
     pub async fn rename(&self, a: RenameArgs) -> Result<()> {
-        self.rename_leaving(None, a).await
+        self.rename_leaving(None, 0, a).await
+    }
+
+    /// `rename` for a request of the kernel, whose caller may be exempt from another mount's loss.
+    pub async fn rename_for(&self, caller: Caller, a: RenameArgs) -> Result<()> {
+        self.rename_leaving(None, caller.pid, a).await
     }
 
     /// RENAME_WHITEOUT, which `a.flags` leaves out.
     pub async fn rename_with_whiteout(&self, caller: Caller, a: RenameArgs) -> Result<()> {
-        self.rename_leaving(Some(Owner { uid: caller.uid, gid: caller.gid }), a).await
+        self.rename_leaving(Some(Owner { uid: caller.uid, gid: caller.gid }), caller.pid, a).await
     }
 
-    /// `whiteout` is the owner of the whiteout to leave, if any.
-    async fn rename_leaving(&self, whiteout: Option<Owner>, a: RenameArgs) -> Result<()> {
+    /// `whiteout` is the owner of the whiteout to leave, if any. `thread` is 0 if the caller is unknown.
+    async fn rename_leaving(&self, whiteout: Option<Owner>, thread: u32, a: RenameArgs) -> Result<()> {
         self.tables.metrics().vfs_ops.inc();
         check_name(&a.name)?;
         check_name(&a.new_name)?;
@@ -43,7 +48,7 @@ impl Names {
         let is_shared_dir = a.parent == a.new_parent && from.dir.state.lock().lease.usable_share().is_some();
         if !(is_plain && is_shared_dir && Box::pin(self.queue_claimed_removal(&s, &from.dir, &a.name, Some(&a.new_name))).await?) {
             let (source, target) = (Place { dir: &from.dir, name: &a.name }, Place { dir: &to.dir, name: &a.new_name });
-            self.queue_or_commit_rename(&s, Rename { from: source, to: target, mode, follows_data: false }, whiteout).await?;
+            self.queue_or_commit_rename(&s, Rename { from: source, to: target, mode, follows_data: false }, whiteout, thread).await?;
         }
         if self.tables.misses_syncs.load(Ordering::Relaxed) {
             // During a stall the rename stays queued. A wait would lock the directories against the deletions that end it.
@@ -59,7 +64,7 @@ impl Names {
         Ok(())
     }
 
-    async fn queue_or_commit_rename(&self, s: &Arc<Session>, rename: Rename<'_>, whiteout: Option<Owner>) -> Result<()> {
+    async fn queue_or_commit_rename(&self, s: &Arc<Session>, rename: Rename<'_>, whiteout: Option<Owner>, thread: u32) -> Result<()> {
         let Rename { from, to, mode, .. } = rename;
         if mode != RenameMode::NoReplace {
             self.check_complete(s, from, to).await?;
@@ -72,7 +77,7 @@ impl Names {
             if may_follow && self.queue_rename(s, Rename { follows_data: true, ..rename }).await? {
                 return Ok(());
             }
-            self.settle_replacement(&moved.inode).await?;
+            self.settle_replacement(&moved.inode, thread).await?;
         }
         if whiteout.is_none() && self.queue_rename(s, rename).await? {
             return Ok(());
@@ -137,12 +142,17 @@ impl Names {
         Ok(replaces.then_some(moved))
     }
 
-    async fn settle_replacement(&self, moved: &Arc<Inode>) -> Result<()> {
+    async fn settle_replacement(&self, moved: &Arc<Inode>, thread: u32) -> Result<()> {
         self.commits.sync_unless_space_is_awaited(moved).await??;
         self.delegations.flush_other_writers(moved).await?;
         if self.losses.has_foreign_loss(moved) {
-            tracing::warn!(inode = %moved.ino, "a file that may have lost writes replaces no other until it is synced");
-            return Err(Error::Io);
+            if !Box::pin(self.losses.is_later_nfs_server(thread, moved)).await {
+                tracing::warn!(inode = %moved.ino, "a file that may have lost writes replaces no other until it is synced");
+                return Err(Error::Io);
+            }
+            if moved.state.lock().errors.is_foreign() {
+                return Ok(());
+            }
         }
         // An eviction may have dropped the data after the file was closed. The old file must then stay.
         let errors = &mut moved.state.lock().errors;

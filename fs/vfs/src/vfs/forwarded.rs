@@ -33,6 +33,7 @@ impl Vfs {
             pub async fn symlink(&self, caller: Caller, parent: NodeId, name: Bytes, target: Bytes) -> Result<EntryReply>;
             pub async fn readlink(&self, node: NodeId) -> Result<Bytes>;
             pub async fn rename(&self, a: RenameArgs) -> Result<()>;
+            pub async fn rename_for(&self, caller: Caller, a: RenameArgs) -> Result<()>;
             pub async fn rename_with_whiteout(&self, caller: Caller, a: RenameArgs) -> Result<()>;
             pub async fn statfs_at(&self, node: NodeId) -> StatFs;
             pub fn statfs(&self) -> StatFs;

@@ -5,7 +5,7 @@ use super::shares::File;
 use super::{Cluster, LEASE, SECOND};
 use crate::rig::*;
 use holdfast_fs_vfs::locks::LockMode::{Exclusive, Unlocked};
-use holdfast_fs_vfs::{Caller, Error, HandleId, NodeId, OpenFlags, Task};
+use holdfast_fs_vfs::{Caller, Error, HandleId, NodeId, OpenFlags, ROOT, RenameArgs, Task};
 use holdfast_objstore_base::clock::Clock;
 use tokio::time::sleep;
 
@@ -13,7 +13,15 @@ impl Cluster {
     fn start_program(&self, mount: &Mount) -> Caller {
         let mut programs = mount.kernel.programs.lock();
         let id = 100 + programs.len() as u32;
-        programs.push(Task { id, started_ns: self.clock.boot_ns(), begins_program: true });
+        programs.push(Task { id, started_ns: self.clock.boot_ns(), begins_program: true, is_nfs_server: false });
+        Caller { pid: id, ..WHO }
+    }
+
+    /// Its thread is a copy of the kernel's first one, and so begins no program.
+    fn start_nfs_server(&self, mount: &Mount) -> Caller {
+        let mut programs = mount.kernel.programs.lock();
+        let id = 100 + programs.len() as u32;
+        programs.push(Task { id, started_ns: self.clock.boot_ns(), begins_program: false, is_nfs_server: true });
         Caller { pid: id, ..WHO }
     }
 
@@ -22,7 +30,7 @@ impl Cluster {
         let a = self.mount("a").await;
         let b = self.mount("b").await;
         let file = a.file("f").await;
-        let node = b.find(holdfast_fs_vfs::ROOT, "f").await.unwrap().attr.node;
+        let node = b.find(ROOT, "f").await.unwrap().attr.node;
         let earlier = self.start_program(&b);
         sleep(3 * SECOND).await;
 
@@ -70,6 +78,39 @@ async fn only_a_later_program_is_exempt() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_an_nfs_server_that_starts_after_the_loss_syncs_and_renames_without_an_error() {
+    for opens_first in [false, true] {
+        let c = Cluster::new(1).await;
+        let (a, b) = (c.mount("a").await, c.mount("b").await);
+        let file = a.file("f").await;
+        b.file("doc").await;
+        let node = b.find(ROOT, "f").await.unwrap().attr.node;
+        let earlier = c.start_nfs_server(&b);
+        sleep(3 * SECOND).await;
+
+        a.put(file, 0, "lost").await;
+        c.net.isolate("a");
+        sleep(2 * LEASE).await;
+        let (server, program) = (c.start_nfs_server(&b), c.start_program(&b));
+
+        if opens_first {
+            let reopened = open(&b, server, node, libc::O_RDWR).await;
+            assert_eq!(b.fsync(reopened.1, false).await, Ok(()));
+            b.put(reopened, 0, "sent again").await;
+            assert_eq!(b.fsync(reopened.1, false).await, Ok(()));
+        }
+
+        let replace = || RenameArgs { parent: ROOT, name: "f".into(), new_parent: ROOT, new_name: "doc".into(), flags: 0 };
+        assert_eq!(b.rename_for(earlier, replace()).await, Err(Error::Io));
+        assert_eq!(b.rename_for(program, replace()).await, Err(Error::Io));
+        assert_eq!(b.rename_for(server, replace()).await, Ok(()));
+
+        // The loss is still pending.
+        assert_eq!(b.fsync(open(&b, earlier, node, libc::O_RDWR).await.1, false).await, Err(Error::Io));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_mount_that_starts_after_the_report_exempts_the_same_programs() {
     let c = Cluster::new(1).await;
     let (_a, b, _, earlier) = c.after_a_death().await;
@@ -78,7 +119,7 @@ async fn a_mount_that_starts_after_the_report_exempts_the_same_programs() {
 
     let late = c.mount("c").await;
     *late.kernel.programs.lock() = std::mem::take(&mut *b.kernel.programs.lock());
-    let node = late.find(holdfast_fs_vfs::ROOT, "f").await.unwrap().attr.node;
+    let node = late.find(ROOT, "f").await.unwrap().attr.node;
     assert_eq!(late.flush(open(&late, database, node, libc::O_RDWR).await.1).await, Ok(()));
     assert_eq!(late.flush(open(&late, earlier, node, libc::O_RDWR).await.1).await, Err(Error::Io));
 }
@@ -109,7 +150,7 @@ async fn an_open_that_is_cancelled_while_it_waits_leaves_no_handle() {
     let b = c.mount("b").await;
     let program = c.start_program(&b);
     let file = a.file("f").await;
-    let node = b.find(holdfast_fs_vfs::ROOT, "f").await.unwrap().attr.node;
+    let node = b.find(ROOT, "f").await.unwrap().attr.node;
     let next_handle = HandleId(b.file("other").await.1.0 + 1);
     a.put(file, 0, "unsynced").await;
     c.net.isolate("a");
