@@ -34,6 +34,7 @@ mod seek;
 pub(crate) mod shared;
 mod shorten;
 pub(crate) mod stream;
+mod small_files;
 mod strides;
 mod survival;
 mod throttle;
@@ -75,6 +76,7 @@ pub(crate) struct Reader {
     inlined: inline::Keeper,
     files_with_inline: Mutex<inline::Files>,
     neighbours: Mutex<neighbours::Neighbours>,
+    small_files: Mutex<small_files::SmallFiles>,
 }
 
 impl Reader {
@@ -95,6 +97,7 @@ impl Reader {
             inlined: Default::default(),
             files_with_inline: Mutex::default(),
             neighbours: Mutex::default(),
+            small_files: Mutex::default(),
         })
     }
 }

@@ -117,7 +117,12 @@ impl Reader {
 
     /// Call it for each read under a delegation.
     pub(super) fn note_read_of_file(&self, handle: &Handle, range: &Range<u64>, size: u64) {
-        if size > START_BYTES && handle.readahead.lock().completes(range.end.min(size).saturating_sub(range.start), size) {
+        if !handle.readahead.lock().completes(range.end.min(size).saturating_sub(range.start), size) {
+            return;
+        }
+
+        self.note_finished_file(range, size);
+        if size > START_BYTES {
             self.neighbours.lock().finished.add(size, self.tables.clock.boot_ns());
         }
     }

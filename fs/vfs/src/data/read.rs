@@ -242,7 +242,11 @@ impl Reader {
         if range.start == 0 {
             self.read_neighbours_ahead(inode.ino, size);
         }
+        let is_first = handle.readahead.lock().is_unread();
         self.note_read_of_file(handle, &range, size);
+        if is_first && self.begins_whole_file(&range, size) {
+            Box::pin(self.fetch_whole_file(handle, size)).await;
+        }
         let wanted = range.start..range.end.max(ahead.prefetch.end);
         if ahead.hit {
             self.tables.metrics().vfs_readahead_hits.inc();
@@ -385,7 +389,7 @@ impl Reader {
     }
 
     /// Reads wait in the turn of the mount's bucket.
-    fn origin(&self) -> Origin {
+    pub(super) fn origin(&self) -> Origin {
         Origin::in_bucket(self.tables.bucket.id.0)
     }
 
@@ -396,7 +400,7 @@ impl Reader {
         self.prefetch_sources(sources);
     }
 
-    fn prefetch_sources(&self, sources: Sources) {
+    pub(super) fn prefetch_sources(&self, sources: Sources) {
         let objects = &self.tables.objects;
         if is_fragmented(&sources) && !objects.has_hard_disks(Some(self.tables.bucket.id)) {
             let slices = Vec::from_iter(stripe_ranges(&sources));

@@ -237,6 +237,15 @@ impl Readahead {
         before < file_size && file_size <= self.total_bytes
     }
 
+    pub fn is_unread(&self) -> bool {
+        self.total_bytes == 0
+    }
+
+    /// The file has been asked for up to `end`, so reads before that start no window.
+    pub fn note_fetched(&mut self, end: u64) {
+        self.ahead = self.ahead.max(end);
+    }
+
     pub fn note_fragments(&mut self) {
         self.fragmented_until = self.next.saturating_add(FRAGMENTED_BYTES);
     }
