@@ -15,6 +15,7 @@ mod lost_locks;
 mod noted_locks;
 mod pin;
 pub(crate) mod recent;
+mod regions;
 pub(crate) mod share;
 pub(crate) mod walk;
 

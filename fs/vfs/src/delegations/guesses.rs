@@ -48,6 +48,11 @@ impl State {
         self.is_reader() && !guessed.is_refused && !guessed.unused[Want::Write as usize]
     }
 
+    /// A region has its own credit, so it may repeat a guess that an earlier walk did not use.
+    pub(super) fn may_guess_in_region(&self) -> bool {
+        self.is_reader() && self.opens == 0 && !self.session.guessed.is_refused
+    }
+
     fn may_guess_open(&self) -> bool {
         self.is_reader() && self.opens == 0
     }
@@ -85,7 +90,11 @@ impl Delegations {
         if std::mem::take(&mut st.session.guessed.unused[want as usize]) {
             self.tables.metrics().vfs_guesses_used.inc();
             let file = st.attr.as_ref().filter(|attr| attr.kind != Kind::Dir);
-            self.walk_on().used(want, file.map(|attr| Position { ino: attr.ino, next: st.session.guessed.next }));
+            let mut walk = self.walk_on();
+            walk.used(want, file.map(|attr| Position { ino: attr.ino, next: st.session.guessed.next }));
+            if want == Want::Write {
+                walk.earn_region();
+            }
         }
     }
 
@@ -176,12 +185,16 @@ impl Delegations {
         };
         let plan = if may_guess { self.plan_guess(inode, Want::Write) } else { Plan::default() };
 
-        let guesses = if plan.count > 0 { self.following(inode, plan, |st| st.may_guess_write()) } else { Vec::new() };
+        let region = if may_guess && self.tables.leased { self.plan_region(inode) } else { Vec::new() };
+        let is_region = !region.is_empty();
+        let guesses = if is_region || plan.count == 0 { region } else { self.following(inode, plan, |st| st.may_guess_write()) };
         if !guesses.is_empty() {
             Box::pin(self.upgrade_all(s, Some(inode), &guesses, plan.sends_hints)).await?;
 
             let has_own = inode.state.lock().lease.may_buffer();
-            if inode.kind != Kind::Dir {
+            if is_region {
+                self.walk().region_answered(guesses.len(), has_own);
+            } else if inode.kind != Kind::Dir {
                 let refused = guesses.iter().filter(|guess| guess.kind != Kind::Dir && !guess.state.lock().lease.may_buffer());
                 let refused = refused.map(|guess| guess.ino).collect();
                 self.walk().answered(Want::Write, has_own, refused);
@@ -192,6 +205,22 @@ impl Delegations {
         }
 
         self.request(s, inode, Use::Write).await.map(drop)
+    }
+
+    /// Notes a miss of the write delegation of `inode`. Returns the region to ask for with it, if any.
+    fn plan_region(&self, inode: &Inode) -> Vec<Arc<Inode>> {
+        let count = {
+            let mut walk = self.walk();
+            walk.earn_region();
+            if inode.kind == Kind::Dir { walk.miss_directory() } else { 0 }
+        };
+        if count == 0 {
+            return Vec::new();
+        }
+
+        // A file can have several names there.
+        let region = BTreeMap::from_iter(self.region(inode, count).into_iter().map(|inode| (inode.ino, inode)));
+        region.into_values().collect()
     }
 
     /// Asks for the write delegations of files that a guess has just brought.

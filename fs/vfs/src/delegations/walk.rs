@@ -3,6 +3,8 @@
 //! A *miss* is a request that a program waits for. A miss and a used guess add to the credit of their kind, and every guess takes from it.
 //! A walk therefore soon guesses whole directories, and a program that picks files at random wastes at most [`MISS_CREDIT`] guesses per miss.
 //!
+//! A program that changes a few files in each of many directories uses few of its guesses, so their regions have a credit of their own.
+//!
 //! One listing brings many entries, so listings have a stricter rule. The unused ones have at most a tenth as many entries as the used ones.
 
 use holdfast_meta_client::PREFETCH_MAX;
@@ -35,6 +37,11 @@ const RETRY_EVERY: u32 = 16;
 const OPENS_MIN: usize = 8;
 /// If the mount dies, each guessed open reports a possible loss. There are therefore few.
 const OPENS_AHEAD: usize = 16;
+
+/// Regions are guessed after this many misses of the write delegations of directories.
+const SCATTERED_MIN: usize = 8;
+/// What each needed write delegation adds to their credit. They keep up with a program that changes one entry in this many.
+const REGION_CREDIT: usize = 16;
 
 /// Listing ahead begins when the program has entered this many subdirectories of listed directories.
 const DIRECTORIES_MIN: usize = 4;
@@ -92,6 +99,13 @@ struct Opens {
     failures: u32,
 }
 
+/// The changes of the current walk, if they are spread over many directories.
+#[derive(Default)]
+struct Scattered {
+    directories: usize,
+    credit: usize,
+}
+
 /// The listings of the current walk. Each count is in entries, and a directory counts as one entry itself.
 #[derive(Default)]
 struct Listings {
@@ -111,6 +125,7 @@ pub(crate) struct Walk {
     credits: [usize; 3],
     tracks: [Track; 3],
     opens: Opens,
+    scattered: Scattered,
     /// The directory whose entries the walk is changing.
     changing: Option<InodeId>,
     listings: Listings,
@@ -123,6 +138,7 @@ impl Default for Walk {
             credits: [0, FIRST_MAPS, 0],
             tracks: Default::default(),
             opens: Opens::default(),
+            scattered: Scattered::default(),
             changing: None,
             listings: Listings::default(),
             active_ns: 0,
@@ -233,6 +249,28 @@ impl Walk {
     /// That directory, while the walk goes on changing files.
     pub fn changing(&self, now_ns: u64) -> Option<InodeId> {
         self.changing.filter(|_| now_ns.saturating_sub(self.active_ns) <= IDLE_NS && self.has_habit(Want::Write))
+    }
+
+    // ---- regions ----
+
+    /// A program needs a write delegation that was a miss or a guess.
+    pub fn earn_region(&mut self) {
+        self.scattered.credit = CREDIT_MAX.min(self.scattered.credit + REGION_CREDIT);
+    }
+
+    /// The write delegation of a directory is a miss. Returns how many inodes of its region may go with it.
+    pub fn miss_directory(&mut self) -> usize {
+        self.scattered.directories += 1;
+        let is_due = self.scattered.directories >= SCATTERED_MIN && !self.sends_hints(Want::Write);
+        if is_due { self.scattered.credit.min(PREFETCH_MAX - 1) } else { 0 }
+    }
+
+    /// Records the answer to a guess of `count` inodes. If other clients hold the directory of its miss, they may hold the others too.
+    pub fn region_answered(&mut self, count: usize, has_own: bool) {
+        self.scattered.credit = self.scattered.credit.saturating_sub(count);
+        if !has_own {
+            self.scattered = Scattered::default();
+        }
     }
 
     // ---- opens for writing ----

@@ -492,6 +492,52 @@ async fn a_cold_walk_waits_for_few_of_its_directories() {
     }
 }
 
+/// Examines the tree as git does, and then replaces one file in ten of the first `leaves` directories, in the order of their names.
+/// Returns the reads that the replacing takes.
+async fn check_out(c: &Cluster, mount: &Mount, branches: usize, leaves: usize) -> u64 {
+    mount.walk_all(ROOT, Job::Stat, 300 * branches).await;
+    let tree = mount.node(ROOT, "tree").await;
+    let mut paths = Vec::from_iter((0..20 * branches).map(|leaf| [leaf / 20, leaf % 20].map(|part| part.to_string())));
+    paths.sort();
+
+    let (before, mut rng) = (c.counts(), Rng::new(1));
+    for [branch, leaf] in &paths[..leaves] {
+        let dir = mount.node(mount.node(tree, branch).await, leaf).await;
+        for file in (0..15).filter(|_| rng.below(10) == 0) {
+            mount.work_on(dir, &file.to_string(), Job::Remove).await;
+            mount.save(dir, &file.to_string(), file.to_string().as_bytes()).await;
+        }
+    }
+    c.since(before)[1]
+}
+
+#[tokio::test(start_paused = true)]
+async fn scattered_changes_get_their_write_delegations_by_regions() {
+    let c = Cluster::new(1).await;
+    c.deep_tree(12).await;
+
+    // One by one, the 360 files and their directories would take 550 requests.
+    let reads = check_out(&c, &c.mount("a").await, 12, 240).await;
+    assert!(reads <= 60, "{reads} reads");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_region_takes_nothing_from_another_mount_and_is_soon_given_up() {
+    let c = Cluster::new(1).await;
+    c.deep_tree(6).await;
+    let (a, b) = (c.mount("a").await, c.mount("b").await);
+    let branch = async |name: &str| b.node(b.node(ROOT, "tree").await, name).await;
+    b.walk_all(branch("3").await, Job::Stat, 300).await;
+
+    let callbacks = c.callbacks();
+    check_out(&c, &a, 6, 60).await;
+    assert_eq!(c.calls_of(b.walk_all(branch("3").await, Job::Stat, 300)).await, 0);
+
+    sleep(6 * SECOND).await;
+    b.walk_all(ROOT, Job::Stat, 1800).await;
+    assert_eq!(c.callbacks(), callbacks);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_walk_that_stops_early_has_fetched_at_most_a_tenth_more() {
     let c = Cluster::new(1).await;
