@@ -275,7 +275,7 @@ impl Commits {
     }
 }
 
-/// A write after a queued SetAttr can be published before it. The step must not undo that write's timestamps or restore set-ID bits.
+/// A write after a queued SetAttr or ACL can be published before it. The step must not undo that write's timestamps or restore set-ID bits.
 fn keep_later_writes(mut step: Step, subject: &Inode, writes: u64) -> Step {
     if let Change::SetAttr { change, .. } = &mut step.change {
         let st = subject.state.lock();
@@ -283,6 +283,12 @@ fn keep_later_writes(mut step: Step, subject: &Inode, writes: u64) -> Step {
             change.mode = change.mode.map(|mode| mode & (own.mode | !(libc::S_ISUID | libc::S_ISGID)));
             (change.mtime, change.ctime) = (change.mtime.and(Some(own.mtime)), Some(own.ctime));
         }
+    }
+    if let Change::SetXattr(change) = &mut step.change
+        && change.access_acl().is_some()
+    {
+        let st = subject.state.lock();
+        change.clear_sgid |= st.data.attr_changes() != writes && st.attr.as_ref().is_some_and(|own| own.mode & libc::S_ISGID == 0);
     }
     step
 }

@@ -82,11 +82,12 @@ impl Names {
         create: Change,
     ) -> Result<Option<(Arc<Inode>, Attr)>> {
         let Change::Create { name, ino, kind, mode, owner, rdev, target, .. } = create else { return Ok(None) };
+        self.load_default_acl(dir, Some(dir_attr), kind).await?;
         let Some(_reserved) = self.reserve(dir, rules::new_owner(dir_attr, owner), Amount::ONE_FILE).await? else { return Ok(None) };
         self.delegations.await_contact().await?;
         let (is_queueing, now) = (self.commits.is_queueing(s), self.tables.now());
-        let Ok(mut attr) = rules::new_attr(dir_attr, &New { ino, kind, mode, owner, rdev, target: &target }, now) else { return Ok(None) };
-        attr.flags = dir_attr.flags.inherited(kind);
+        let drafts = dir.state.lock().draft_child(dir_attr, &New { ino, kind, mode, owner, rdev, target: &target }, now);
+        let Some((attr, xattrs)) = drafts else { return Ok(None) };
 
         let inode = self.tables.looked_up(ino, kind);
         let (mut parent, mut st) = (dir.state.lock(), inode.state.lock());
@@ -101,6 +102,7 @@ impl Names {
         let change = Change::CreateClaimed { dir: dir.ino, name, ino, kind, mode, owner, rdev, target, dir_time: dir_attr.mtime };
         self.commits.enqueue(s, Some(Step { at: now, change }), &mut [(dir, &mut parent), (&inode, &mut st)]);
         st.namespace.creation = st.namespace.queued;
+        self.hold_xattrs(&mut st, xattrs);
 
         Ok(Some((inode.clone(), attr)))
     }

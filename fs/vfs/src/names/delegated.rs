@@ -156,22 +156,23 @@ impl Names {
         if !self.delegate_vacancy(s, dir, name).await? {
             return Box::pin(self.queue_claimed_create(s, dir, create)).await;
         }
+        self.load_default_acl(dir, None, kind).await?;
         let Some(_reserved) = self.reserve_entry(dir, owner).await? else { return Ok(None) };
         let (inode, now) = (self.tables.looked_up(ino, kind), self.tables.now());
         let (mut parent, mut st) = (dir.state.lock(), inode.state.lock());
         let new = New { ino, kind, mode, owner, rdev, target };
-        let drafts = parent.draft_with_entry(s, name, kind, now).and_then(|dir| Some((rules::new_attr(&dir, &new, now).ok()?, dir)));
-        let Some((mut attr, dir_attr)) = drafts.filter(|_| parent.namespace.quota != Scope::Unknown) else {
+        let drafts = parent.draft_with_entry(s, name, kind, now).and_then(|dir| Some((parent.draft_child(&dir, &new, now)?, dir)));
+        let Some(((attr, xattrs), dir_attr)) = drafts.filter(|_| parent.namespace.quota != Scope::Unknown) else {
             drop((parent, st));
             self.commits.forget(&[(self.tables.node_of(ino), 1)]);
             return Ok(None);
         };
-        attr.flags = dir_attr.flags.inherited(kind);
         self.hold_created(&mut st, &attr, target, (dir.ino, parent.namespace.quota));
         parent.attr = Some(dir_attr);
         self.entries_of(&mut parent).put(name, &inode);
         self.commits.enqueue(s, Some(Step { at: now, change: create.clone() }), &mut [(dir, &mut parent), (&inode, &mut st)]);
         st.namespace.creation = st.namespace.queued;
+        self.hold_xattrs(&mut st, xattrs);
         Ok(Some((inode.clone(), attr)))
     }
 

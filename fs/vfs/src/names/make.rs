@@ -75,7 +75,9 @@ impl Names {
             rdev: new.rdev,
             target: Bytes::copy_from_slice(&new.target),
         };
-        let (inode, attr) = match self.queue_create(&s, &dir.dir, &create).await? {
+        let queued = self.queue_create(&s, &dir.dir, &create).await?;
+        let is_queued = queued.is_some();
+        let (inode, attr) = match queued {
             Some(made) => made,
             None => {
                 let _changing = self.begin_change(&s, &[&dir.dir]).await?;
@@ -90,7 +92,9 @@ impl Names {
         }
         let attr = self.named(&dir.dir, &inode, attr, new.using).await;
         let entry_valid = self.kernel.name_valid(&s, &dir.dir, name, dir.grant, caller.pid);
-        self.inherit_xattrs(&dir.dir, dir.grant, &inode, &attr);
+        if !is_queued {
+            self.inherit_xattrs(&dir.dir, dir.grant, &inode, &attr);
+        }
         Ok((inode.clone(), self.entry_of(&inode, &attr, entry_valid)))
     }
 

@@ -26,6 +26,7 @@ impl Names {
         if !self.delegate(s, dir).await? {
             return Ok(None);
         }
+        self.load_default_acl(dir, None, Kind::File).await?;
         let Some(_reserved) = self.reserve_entry(dir, owner).await? else { return Ok(None) };
 
         let inode = self.tables.looked_up(ino, Kind::File);
@@ -36,20 +37,21 @@ impl Names {
         let new = New { ino, kind: Kind::File, mode, owner, rdev: 0, target: &[] };
         let dir_attr =
             parent.draft(s, now).filter(|attr| rules::check_not_removed(attr).is_ok() && parent.namespace.quota != Scope::Unknown);
-        let Some((mut attr, dir_attr)) = dir_attr.and_then(|dir| Some((rules::new_attr(&dir, &new, now).ok()?, dir))) else {
+        let Some((mut attr, xattrs)) = dir_attr.and_then(|dir| parent.draft_child(&dir, &new, now)) else {
             drop((parent, st));
             self.commits.forget(&[(self.tables.node_of(ino), 1)]);
             return Ok(None);
         };
 
         attr.nlink = 0;
-        attr.flags = dir_attr.flags.inherited(Kind::File).with(InodeFlags::UNNAMED);
+        attr.flags = attr.flags.with(InodeFlags::UNNAMED);
         self.hold_created(&mut st, &attr, &Bytes::new(), (dir.ino, parent.namespace.quota));
         st.opens += 1;
 
         let change = Change::CreateUnnamed { dir: dir.ino, ino, mode, owner };
         self.commits.enqueue(s, Some(Step { at: now, change }), &mut [(dir, &mut parent), (&inode, &mut st)]);
         st.namespace.creation = st.namespace.queued;
+        self.hold_xattrs(&mut st, xattrs);
         Ok(Some((inode.clone(), attr)))
     }
 }

@@ -1,5 +1,5 @@
 //! Extended attributes and POSIX ACLs. A change is committed before it returns, unless the creation of its inode is still queued.
-//! Changes of ACLs, capabilities and long values are never queued.
+//! Changes of capabilities and long values are never queued.
 
 use crate::inode::Inode;
 use crate::names::Names;
@@ -7,8 +7,8 @@ use crate::tables::session::Session;
 use crate::types::{Error, NodeId, Result, SetXattrArgs};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{
-    Acl, Attr, AttrChange, Change, Command, InodeFlags, SetXattr, Step, XATTR_ACCESS_ACL, XATTR_CAPABILITY, XATTR_DEFAULT_ACL,
-    XattrCondition, xattr_flag,
+    Attr, AttrChange, Change, Command, InodeFlags, SetXattr, Step, XATTR_ACCESS_ACL, XATTR_CAPABILITY, XATTR_DEFAULT_ACL, XattrCondition,
+    xattr_flag,
 };
 use std::sync::Arc;
 
@@ -38,8 +38,9 @@ impl Names {
         if !attr.flags.intersects(xattr_flag(name)) {
             return Err(Error::NoAttribute);
         }
-        let value = self.xattrs(&inode).await?.get(name).cloned().ok_or(Error::NoAttribute)?;
-        if name == XATTR_ACCESS_ACL { Ok(Acl::parse(&value).ok_or(Error::Io)?.encode_with_mode(attr.mode)) } else { Ok(value) }
+        let xattrs = self.xattrs(&inode).await?;
+        xattrs.get(name).ok_or(Error::NoAttribute)?;
+        xattrs.shown(name, attr.mode).ok_or(Error::Io)
     }
 
     /// `is_admin` decides whether the caller sees the `trusted` namespace. It is called only for a file that has such names.
@@ -111,18 +112,15 @@ impl Names {
 
     /// False if the change has to be a command, which also reports any refusal.
     async fn queue_xattr(&self, s: &Arc<Session>, inode: &Arc<Inode>, change: &SetXattr) -> Result<bool> {
-        let is_plain = xattr_flag(&change.name) == InodeFlags::OTHER_XATTRS
+        let is_plain = (xattr_flag(&change.name) == InodeFlags::OTHER_XATTRS || is_acl(&change.name))
             && change.value.as_ref().is_none_or(|value| value.len() <= QUEUED_BYTES_MAX);
         let is_new = inode.state.lock().namespace.is_being_created();
         if !is_plain || !is_new || !self.delegate(s, inode).await? {
             return Ok(false);
         }
-        if inode.state.lock().known_xattrs().is_none() {
-            self.xattrs(inode).await?;
-        }
 
         // Copies, because the queue would keep the whole request buffer alive.
-        let change =
+        let mut change =
             SetXattr { name: Bytes::copy_from_slice(&change.name), value: change.value.as_deref().map(Bytes::copy_from_slice), ..*change };
         let now = self.tables.now();
         let mut st = inode.state.lock();
@@ -133,14 +131,13 @@ impl Names {
             return Ok(false);
         };
 
-        attr.flags = attr.flags.without(InodeFlags::OTHER_XATTRS);
-        if xattrs.flags().intersects(InodeFlags::OTHER_XATTRS) {
-            attr.flags = attr.flags.with(InodeFlags::OTHER_XATTRS);
-        }
+        // A write that has cleared the set-group-ID bit may be published later, and would then find another mode.
+        change.clear_sgid |= change.name == XATTR_ACCESS_ACL && attr.mode & libc::S_ISGID == 0;
+        attr.mode = change.mode_after(attr.mode);
+        attr.flags = attr.flags.without(InodeFlags::XATTRS).with(xattrs.flags());
         st.attr = Some(attr);
 
-        st.namespace.xattrs.invalidate();
-        self.cache_xattrs(&mut st.namespace.xattrs, Arc::new(xattrs));
+        self.hold_xattrs(&mut st, xattrs);
         self.commits.enqueue(s, Some(Step { at: now, change: Change::SetXattr(change) }), &mut [(inode, &mut st)]);
         Ok(true)
     }

@@ -3,11 +3,11 @@
 use super::Returns;
 use super::journal::{Journal, Noted, merged};
 use super::rescue::{Creation, Data, Item, Link, Obstacle, Rescue};
-use crate::inode::Inode;
+use crate::inode::{Inode, State};
 use crate::tables::session::Session;
 use bytes::Bytes;
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::{AttrChange, Change, Kind, Name};
+use holdfast_objstore_proto::meta::{AttrChange, Change, Kind, Name, XATTR_ACCESS_ACL, XATTR_DEFAULT_ACL};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -229,9 +229,24 @@ fn item_of(inode: &Inode, replay: &mut Replay, places: &Places, is_above_new: bo
         ctime: None,
     });
     let attrs = own.or(changes.map(|changes| changes.attrs)).unwrap_or_default();
-    let xattrs = changes.map(|changes| changes.xattrs.clone()).unwrap_or_default();
+    let mut xattrs = changes.map(|changes| changes.xattrs.clone()).unwrap_or_default();
+    settle_acls(&mut xattrs, &st, creation.is_some());
 
     Some(Item { ino, kind, creation, attrs, xattrs, links, data, needs, obstacle })
+}
+
+/// Gives `xattrs` the ACLs as programs have last seen them, with the entries that follow the mode.
+/// A new inode states them even if it has none, because its directory may have another default ACL than at its creation.
+fn settle_acls(xattrs: &mut Vec<(Name, Option<Bytes>)>, st: &State, is_new: bool) {
+    let Some((attr, known)) = st.attr.as_ref().zip(st.known_xattrs()) else { return };
+    let acls = [(XATTR_ACCESS_ACL, attr.kind != Kind::Symlink), (XATTR_DEFAULT_ACL, attr.kind == Kind::Dir)];
+
+    for (acl, is_possible) in acls {
+        if is_possible && (is_new || xattrs.iter().any(|(name, _)| name == acl)) {
+            xattrs.retain(|(name, _)| name != acl);
+            xattrs.push((Name::from_static(acl), known.shown(acl, attr.mode)));
+        }
+    }
 }
 
 /// Whether a change that stays lost may be one on which the item depends.

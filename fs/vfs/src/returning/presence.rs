@@ -73,7 +73,7 @@ impl Attempt<'_> {
         }
 
         let Some(stored) = unless_gone(self.meta.xattrs(found.ino).await)? else { return Ok(false) };
-        Ok(BTreeMap::from_iter(item.xattrs.iter().cloned()).iter().all(|(name, value)| stored.get(name) == value.as_ref()))
+        Ok(BTreeMap::from_iter(item.xattrs.iter().cloned()).iter().all(|(name, value)| stored.shown(name, found.mode) == *value))
     }
 
     async fn has_segment(&self, ino: InodeId, segment: &Segment) -> MetaResult<bool> {

@@ -1,5 +1,6 @@
 //! Remote mounts of a real metadata replica on the simulated network. Time is simulated.
 
+mod acls;
 mod allowances;
 mod delegated_locks;
 mod deletions;

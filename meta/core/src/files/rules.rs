@@ -8,7 +8,7 @@
 
 use crate::state::limits::{LINKS_MAX, NAME_BYTES_MAX, TARGET_BYTES_MAX};
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::{Attr, AttrChange, InodeFlags, Kind, MetaError, MetaResult, Owner, RenameMode, TimeNs};
+use holdfast_objstore_proto::meta::{Attr, AttrChange, InodeFlags, Kind, MetaError, MetaResult, Owner, RenameMode, TimeNs, Xattrs};
 
 const MODE_BITS: u32 = 0o7777;
 const SGID: u32 = 0o2000;
@@ -87,6 +87,14 @@ pub fn new_attr(dir: &Attr, new: &New, now: TimeNs) -> MetaResult<Attr> {
         number: 0,
         flags: InodeFlags::NONE,
     })
+}
+
+/// Applies the default ACL in `of_dir` to the mode of a new inode, and returns that inode's extended attributes.
+pub fn inherit_acl(of_dir: &Xattrs, kind: Kind, mode: &mut u32) -> Xattrs {
+    if let Some(acl) = of_dir.default_acl().filter(|_| kind != Kind::Symlink) {
+        *mode &= !acl.umask();
+    }
+    of_dir.inherited(kind)
 }
 
 /// A directory loses an entry of the kind `removed` and gains one of the kind `added`.

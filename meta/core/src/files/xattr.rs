@@ -1,6 +1,6 @@
 //! Extended attributes and ACL inheritance. An inode has at most one row of attributes, and its flags summarise that row.
 
-use crate::files::dir;
+use crate::files::{dir, rules};
 use crate::state::fail::{Done, split};
 use crate::state::keys;
 use crate::state::record::{Body, Inode, encode, load};
@@ -38,9 +38,7 @@ pub(crate) fn set(tx: &mut Tx, ctx: Ctx, change: &SetXattr) -> Done<Reply> {
     }
     store(tx, change.ino, &mut inode, &xattrs);
     if !change.is_hidden() {
-        if let Some(acl) = change.access_acl() {
-            inode.mode = acl.applied_to(inode.mode, change.clear_sgid);
-        }
+        inode.mode = change.mode_after(inode.mode);
         // As after chmod, the directory no longer vanishes with its last key.
         if let Body::Dir { explicit, .. } = &mut inode.body {
             *explicit = true;
@@ -55,9 +53,8 @@ pub(crate) fn set(tx: &mut Tx, ctx: Ctx, change: &SetXattr) -> Done<Reply> {
 /// Applies a directory's default ACL to a new inode. The caller stores the inode.
 pub(crate) fn inherit(tx: &mut Tx, parent: InodeId, dir: &Inode, ino: InodeId, inode: &mut Inode) -> Done<()> {
     if dir.flags.intersects(InodeFlags::DEFAULT_ACL) && inode.kind() != Kind::Symlink {
-        let of_parent = stored(tx, parent)?;
-        inode.mode &= !of_parent.default_acl().map_or(0, |acl| acl.umask());
-        store(tx, ino, inode, &of_parent.inherited(inode.kind()));
+        let inherited = rules::inherit_acl(&stored(tx, parent)?, inode.kind(), &mut inode.mode);
+        store(tx, ino, inode, &inherited);
     }
     Ok(())
 }

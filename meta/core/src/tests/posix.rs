@@ -88,10 +88,13 @@ fn flags_survive_encoding_and_the_check_compares_them_with_the_row() {
 fn files_directories_and_objects_inherit_a_default_acl() {
     let mut w = World::new();
     let root = w.tree.root;
-    let flags = w.attr_of(set(root, XATTR_DEFAULT_ACL, ACL)).flags;
-    for (child, kind, mode) in [("f", Kind::File, 0o750), ("d", Kind::Dir, 0o750), ("l", Kind::Symlink, 0o755)] {
+    w.attr_of(set(root, XATTR_DEFAULT_ACL, ACL));
+    let (access, both) = (InodeFlags::ACCESS_ACL, InodeFlags::ACCESS_ACL.with(InodeFlags::DEFAULT_ACL));
+    for (child, kind, mode, flags) in
+        [("f", Kind::File, 0o750, access), ("d", Kind::Dir, 0o750, both), ("l", Kind::Symlink, 0o755, InodeFlags::NONE)]
+    {
         let ino = w.make(root, child, kind);
-        assert_eq!((w.attr(ino).mode, w.attr(ino).flags), (mode, flags.inherited(kind)));
+        assert_eq!((w.attr(ino).mode, w.attr(ino).flags), (mode, flags));
     }
     for _created_then_replaced in 0..2 {
         let (object, _) = w.put_ok(w.tree.id, "a/b", 1);

@@ -2,8 +2,6 @@
 //!
 //! They are encoded in the upper 16 bits of the mode. No flag is ever set at format level 1, whose bytes therefore stay the same.
 
-use super::Kind;
-
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct InodeFlags(u16);
 
@@ -37,16 +35,6 @@ impl InodeFlags {
 
     pub fn without(self, other: Self) -> Self {
         Self(self.0 & !other.0)
-    }
-
-    /// The flags that a new inode can have in a directory with these flags.
-    pub fn inherited(self, kind: Kind) -> Self {
-        match kind {
-            _ if !self.intersects(Self::DEFAULT_ACL) => Self::NONE,
-            Kind::Symlink => Self::NONE,
-            Kind::Dir => Self::ACCESS_ACL.with(Self::DEFAULT_ACL),
-            _ => Self::ACCESS_ACL,
-        }
     }
 
     pub fn pack(self, mode: u32) -> u32 {

@@ -54,6 +54,11 @@ impl SetXattr {
     pub fn access_acl(&self) -> Option<Acl> {
         self.value.as_deref().filter(|_| self.name == XATTR_ACCESS_ACL).and_then(Acl::parse)
     }
+
+    /// The mode of the inode after this change.
+    pub fn mode_after(&self, mode: u32) -> u32 {
+        self.access_acl().map_or(mode, |acl| acl.applied_to(mode, self.clear_sgid))
+    }
 }
 
 /// The flag that is set while an inode has this attribute.
@@ -74,6 +79,12 @@ pub struct Xattrs(pub BTreeMap<Name, Bytes>);
 impl Xattrs {
     pub fn get(&self, name: &[u8]) -> Option<&Bytes> {
         self.0.get(name)
+    }
+
+    /// The value that a program reads from an inode with this mode.
+    pub fn shown(&self, name: &[u8], mode: u32) -> Option<Bytes> {
+        let value = self.get(name)?;
+        if name == XATTR_ACCESS_ACL { Some(Acl::parse(value)?.encode_with_mode(mode)) } else { Some(value.clone()) }
     }
 
     pub fn flags(&self) -> InodeFlags {

@@ -10,7 +10,7 @@ use crate::search::properties::told::Reports;
 use crate::search::run::Run;
 use holdfast_fs_vfs::{Error, MknodArgs, RenameArgs, SetAttrArgs, SetXattrArgs};
 use holdfast_objstore_client::Objects;
-use holdfast_objstore_proto::meta::{Kind, XattrCondition};
+use holdfast_objstore_proto::meta::{Kind, XATTR_ACCESS_ACL, XATTR_DEFAULT_ACL, XattrCondition};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -308,6 +308,20 @@ pub async fn sync(run: &Run, step: &Values) -> Result<(), Broken> {
     on_mount(run, step, async |user| if step.is("names") { user.sync_names().await } else { user.sync_mount(false).await }).await
 }
 
+/// An ACL that depends on an entry's name. That of `p` is no more than a mode.
+fn acl(which: &'static [u8], entry: &[u8]) -> SetXattrArgs {
+    let is_extended = entry[0] != b'p';
+    let tags = [1u16, 2, 4, 16, 32].into_iter().filter(|tag| is_extended || !matches!(*tag, 2 | 16));
+
+    let mut value = 2u32.to_le_bytes().to_vec();
+    for tag in tags {
+        value.extend(tag.to_le_bytes());
+        value.extend(if tag == 32 { [5u8, 0] } else { [7, 0] });
+        value.extend(u32::from(entry[0]).to_le_bytes());
+    }
+    SetXattrArgs { name: which.into(), value: value.into(), condition: XattrCondition::Always, clear_sgid: false }
+}
+
 /// The calls whose effects the reference state does not track. `meta check` judges what they leave.
 pub async fn misc(run: &Run, step: &Values) -> Result<(), Broken> {
     on_mount(run, step, async |user| {
@@ -321,8 +335,13 @@ pub async fn misc(run: &Run, step: &Values) -> Result<(), Broken> {
                     SetXattrArgs { name: name("user.x"), value: entry.clone(), condition: XattrCondition::Always, clear_sgid: false };
 
                 match kind {
-                    // Only the xattr of a new inode is queued.
-                    0 => vfs.setxattr(vfs.mknod(CALLER, make(Kind::Dir)).await?.attr.node, xattr).await,
+                    // Only the xattrs of a new inode are queued.
+                    0 => {
+                        let dir = vfs.mknod(CALLER, make(Kind::Dir)).await?.attr.node;
+                        vfs.setxattr(dir, xattr).await?;
+                        vfs.setxattr(dir, acl(XATTR_ACCESS_ACL, &other)).await?;
+                        vfs.setxattr(dir, acl(XATTR_DEFAULT_ACL, &entry)).await
+                    }
                     1 => vfs.rmdir(parent, entry).await,
                     2 => vfs.symlink(CALLER, parent, entry, other).await.map(drop),
                     3 => vfs.unlink(parent, entry).await,
@@ -343,6 +362,7 @@ pub async fn misc(run: &Run, step: &Values) -> Result<(), Broken> {
                         .removexattr(parent, name("user.x"))
                         .await
                         .or_else(|error| if error == Error::NoAttribute { Ok(()) } else { Err(error) }),
+                    7 if entry == other => vfs.setxattr(parent, acl(XATTR_DEFAULT_ACL, &entry)).await,
                     7 => vfs.setxattr(parent, xattr).await,
                     _ => {
                         let made = vfs.tmpfile(CALLER, parent, 0o644, libc::O_RDWR).await?;

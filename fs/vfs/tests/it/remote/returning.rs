@@ -1,5 +1,6 @@
 //! The closed files of an evicted or stopped mount return, or stay in their archive.
 
+use super::acls::acl;
 use super::locks::{byte, lock};
 use super::{Cluster, LEASE, SECOND, open};
 use crate::rig::*;
@@ -7,7 +8,7 @@ use holdfast_fs_vfs::locks::LockMode::Exclusive;
 use holdfast_fs_vfs::{Archives, Config, Error, HandleId, NodeId, Origin, ROOT, RenameArgs, Rescue, SetAttrArgs, SetTime, SetXattrArgs};
 use holdfast_meta_server::Release;
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_proto::meta::XattrCondition;
+use holdfast_objstore_proto::meta::{XATTR_ACCESS_ACL, XATTR_DEFAULT_ACL, XattrCondition};
 use holdfast_objstore_rpc::Service;
 use holdfast_objstore_rpc::sim::{Direction, Verdict};
 use parking_lot::Mutex;
@@ -172,6 +173,45 @@ async fn a_moved_tree_returns_with_its_links_owners_modes_times_and_attributes()
 
     assert_eq!((s.machine.paths(), a.syncfs().await, a.dropped_writes()), (Vec::new(), Ok(()), 0));
     assert!(a.find(s.dir, "tree").await.is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn files_return_with_the_acls_that_they_had_whatever_their_directory_passes_on_by_then() {
+    let s = Scene::new().await;
+    let a = &s.a;
+    s.cut();
+
+    let [team, plain] = [a.mkdir(s.dir, "team").await, a.mkdir(s.dir, "plain").await];
+    let early = save(a, team, "early", "1").await;
+    a.set_acl(team, XATTR_DEFAULT_ACL, Some(acl(0o770, Some(7)))).await;
+    let sub = a.mkdir(team, "sub").await;
+    let inherited = save(a, sub, "inherited", "2").await;
+    a.setattr(WHO, inherited, SetAttrArgs { mode: Some(0o600), ..Default::default() }).await.unwrap();
+    a.set_acl(sub, XATTR_DEFAULT_ACL, None).await;
+    let moved = save(a, team, "moved", "3").await;
+    rename(a, (team, "moved"), (plain, "moved")).await;
+    let own = save(a, team, "own", "4").await;
+    a.set_acl(own, XATTR_ACCESS_ACL, Some(acl(0o660, Some(8)))).await;
+
+    let expected = [
+        ("team", team, (0o755, None, Some(acl(0o770, Some(7))))),
+        ("team/early", early, (0o644, None, None)),
+        ("team/sub", sub, (0o750, Some(acl(0o750, Some(7))), None)),
+        ("team/sub/inherited", inherited, (0o600, Some(acl(0o600, Some(7))), None)),
+        ("plain/moved", moved, (0o640, Some(acl(0o640, Some(7))), None)),
+        ("team/own", own, (0o660, Some(acl(0o660, Some(8))), None)),
+    ];
+    for (path, node, access) in &expected {
+        assert_eq!(a.access_of(*node).await, *access, "{path}");
+    }
+
+    assert_eq!(s.list().await, ["old"]);
+    s.heal().await;
+    for (path, _, access) in &expected {
+        let node = s.on_b(&format!("dir/{path}")).await.unwrap();
+        assert_eq!(s.b.access_of(node).await, *access, "{path}");
+    }
+    assert!(s.machine.paths().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
