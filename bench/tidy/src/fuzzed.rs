@@ -76,6 +76,7 @@ const FUZZED: &[(&str, &[&str])] = &[
     ("objstore/proto/src/scope.rs", &["token_scope"]),
     ("objstore/proto/src/meta/acl.rs", &["posix_acl"]),
     ("objstore/proto/src/meta/undelete.rs", &["user_versions"]),
+    ("objstore/proto/src/meta/sizes.rs", &["user_versions"]),
     ("objstore/proto/src/meta/flags.rs", &["state_record"]),
     ("objstore/s3/src/http/signature_v2.rs", &["s3_headers", "s3_query"]),
     ("objstore/s3/src/http/dates.rs", &["s3_headers"]),

@@ -13,6 +13,7 @@ mod data_dir;
 mod discovery;
 mod disk;
 mod disk_keys;
+pub mod du;
 mod environment;
 mod etcd;
 pub mod events;
@@ -125,6 +126,8 @@ pub enum Command {
     Webhook(events::Webhook),
     /// Show where a file or directory is stored, its health, and who has it open
     Info(Info),
+    /// Show how much lies below a directory, by subdirectory or by owner
+    Du(du::Du),
     /// Warm and inspect the disk cache of a mount
     #[command(subcommand, after_help = "Example:\n  holdfast cache warm ./mnt/datasets/imagenet")]
     Cache(Cache),

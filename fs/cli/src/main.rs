@@ -13,6 +13,7 @@ mod foreground;
 mod helper;
 mod input;
 mod log;
+mod mount_channel;
 mod mount_point;
 mod notify;
 mod output;
@@ -96,6 +97,7 @@ fn run(cli: Cli, arguments: &[std::ffi::OsString]) -> anyhow::Result<()> {
         Command::Top(a) => alone(commands::top::run(a)),
         Command::Console(a) => alone(commands::console::run(a)),
         Command::Info(a) => alone(commands::info::run(a)),
+        Command::Du(a) => alone(commands::du::run(a)),
         Command::Fs(a) => alone(commands::fs::run(a)),
         Command::Snapshot(a) => alone(commands::snapshot::run(a)),
         Command::Versions(a) => alone(commands::versions::run(a)),

@@ -2,6 +2,7 @@
 
 mod error;
 mod method;
+mod sizes;
 mod versions;
 
 #[allow(clippy::all, missing_docs)]

@@ -35,6 +35,7 @@ pub(crate) mod s3_settings;
 mod sessions;
 pub(crate) mod setting;
 pub(crate) mod single;
+mod sizes;
 pub(crate) mod status;
 pub(crate) mod topology;
 pub mod transfer;

@@ -14,6 +14,7 @@ mod open;
 mod range;
 mod reconnect;
 pub(crate) mod restart;
+mod sizes;
 mod subdir;
 mod tmpfile;
 mod truncate;

@@ -30,6 +30,7 @@ use holdfast_objstore_proto::meta::{
 };
 use holdfast_objstore_proto::meta::{HistoryPage, TimeNs, UserQuery};
 use holdfast_objstore_proto::meta::{MapPage, MapQuery, MovedChunks};
+use holdfast_objstore_proto::meta::{SizeQuery, SizeStep};
 use holdfast_objstore_proto::space::SpaceLease;
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, StripeMeta, UploadId};
 use serde::{Deserialize, Serialize};
@@ -315,6 +316,10 @@ pub trait Meta: Send + Sync + 'static {
     }
     /// The versions in a flat bucket. A page has at most 1,000 items.
     fn list_versions(&self, _bucket: BucketId, _query: VersionQuery) -> BoxFuture<'_, MetaResult<VersionPage>> {
+        Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
+    }
+    /// One page of `holdfast du` for a user of a mount. It waits for no other mount.
+    fn sizes(&self, _query: SizeQuery) -> BoxFuture<'_, MetaResult<SizeStep>> {
         Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
     }
     /// One page of `holdfast versions` for a user of a mount.

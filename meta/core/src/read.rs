@@ -22,6 +22,7 @@ mod paths;
 mod ranges;
 mod restore;
 pub mod rights;
+mod sizes;
 mod tree_versions;
 mod unreadable;
 mod uses;
@@ -61,6 +62,7 @@ pub use packs::{
 pub use paths::PathSearch;
 pub use ranges::{closed_ranges, held_in, incarnation};
 pub use restore::plan_restore;
+pub use sizes::{shown_root, sizes};
 pub use unreadable::{LostRanges, Unreadable, unreadable};
 pub use uses::{StripeUse, next_stripe, stripe_uses};
 pub(crate) use versions::Keys;

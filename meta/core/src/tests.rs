@@ -28,6 +28,7 @@ pub(crate) mod rng;
 mod scale;
 mod scans;
 mod sessions;
+mod sizes;
 mod snapshots;
 mod touch;
 mod tree_deletions;

@@ -1,6 +1,7 @@
 //! The text forms of this crate, for fuzzing.
 
 use crate::meta::{Acl, RestoreTarget, UserReply, UserRequest, VersionRestore};
+use crate::meta::{SizeCursor, SizeReply, SizeRequest};
 use crate::scope::{SCOPE_BUCKETS_MAX, Scope};
 use crate::{BucketId, Code, Codec, StripeId};
 use holdfast_objstore_base::fuzzing::Target;
@@ -59,7 +60,13 @@ fn acl(bytes: &[u8]) {
 
 fn user_messages() -> Vec<Vec<u8>> {
     let restore = Some(VersionRestore { target: RestoreTarget::At(5), overwrites: true, is_dry_run: false });
-    vec![UserRequest { path: "a/b".into(), restore }.encode(), UserReply::Failed("no".into()).encode()]
+    vec![
+        UserRequest { path: "a/b".into(), restore }.encode(),
+        UserReply::Failed("no".into()).encode(),
+        SizeRequest { path: "a/b".into(), depth: 2, by_owner: true }.encode(),
+        SizeCursor::Tree { path: "a".into(), cookies: vec![3, 7] }.encode(),
+        SizeReply::Page { page: Default::default(), is_last: true }.encode(),
+    ]
 }
 
 fn user_message(bytes: &[u8]) {
@@ -68,5 +75,14 @@ fn user_message(bytes: &[u8]) {
     }
     if let Some(reply) = UserReply::decode(bytes) {
         assert_eq!(UserReply::decode(&reply.encode()), Some(reply));
+    }
+    if let Some(request) = SizeRequest::decode(bytes) {
+        assert_eq!(SizeRequest::decode(&request.encode()), Some(request));
+    }
+    if let Some(cursor) = SizeCursor::decode(bytes) {
+        assert_eq!(SizeCursor::decode(&cursor.encode()), Some(cursor));
+    }
+    if let Some(reply) = SizeReply::decode(bytes) {
+        assert_eq!(SizeReply::decode(&reply.encode()), Some(reply));
     }
 }

@@ -152,6 +152,7 @@ impl Meta for Tapped<dyn Meta> {
         fn bucket(name: Name) -> BoxFuture<'_, MetaResult<Bucket>>;
         fn buckets() -> BoxFuture<'_, MetaResult<Vec<Bucket>>>;
         fn list_versions(bucket: BucketId, query: VersionQuery) -> BoxFuture<'_, MetaResult<VersionPage>>;
+        fn sizes(query: holdfast_objstore_proto::meta::SizeQuery) -> BoxFuture<'_, MetaResult<holdfast_objstore_proto::meta::SizeStep>>;
         fn history(query: UserQuery) -> BoxFuture<'_, MetaResult<HistoryPage>>;
         fn events(bucket: BucketId, start: Start) -> BoxFuture<'_, MetaResult<Result<Page, Gap>>>;
         fn notification_rules(bucket: BucketId) -> BoxFuture<'_, MetaResult<Vec<Rule>>>;

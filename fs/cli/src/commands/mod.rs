@@ -9,6 +9,7 @@ mod class_risks;
 pub mod cluster;
 pub mod console;
 pub mod csi;
+pub mod du;
 pub mod dump;
 pub mod events;
 pub mod fs;

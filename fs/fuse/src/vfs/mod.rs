@@ -16,6 +16,7 @@ mod read_only;
 mod repeat;
 mod root_squash;
 mod set_id;
+mod sizes;
 mod syncfs;
 mod system_call;
 mod translate;
@@ -50,6 +51,7 @@ pub struct VfsAdapter {
     metrics: Metrics,
     wind_down: WindDown,
     exchanges: versions::Exchanges,
+    size_turn: tokio::sync::Mutex<()>,
     announced: user_sync::Announced,
     nfs_threads: durable_changes::NfsThreads,
     root_squash: Option<root_squash::RootSquash>,
@@ -65,6 +67,7 @@ impl VfsAdapter {
             metrics: Metrics::default(),
             wind_down: WindDown::default(),
             exchanges: Default::default(),
+            size_turn: Default::default(),
             announced: Default::default(),
             nfs_threads: Default::default(),
             root_squash: None,

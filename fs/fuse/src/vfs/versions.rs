@@ -1,9 +1,10 @@
-//! Serves `holdfast versions` to ordinary users, through attributes of a directory. The kernel names the caller and the directory.
+//! Serves `holdfast versions` and `holdfast du` to ordinary users, through attributes of a directory. The kernel names the caller and the directory.
 //!
 //! ```text
 //! getxattr PREFIX TOKEN.add.HEX   appends bytes to the request
 //! setxattr PREFIX TOKEN.allow     lets the request restore. The kernel refuses this on a read-only mount, also on a bind mount
 //! getxattr PREFIX TOKEN.next      returns a piece of the next page, after a byte that is 1 if further pieces follow
+//! getxattr PREFIX TOKEN.sizes     the same for a request of `holdfast du`
 //! ```
 //! The work happens in `getxattr`, because the kernel holds the directory's lock during `setxattr`, and a restore must invalidate its names.
 
@@ -14,6 +15,7 @@ use crate::reply::Reply;
 use bytes::Bytes;
 use holdfast_fs_vfs::Caller;
 use holdfast_objstore_proto::meta::{HistoryCursor, MetaError, UserReply, UserRequest, VERSIONS_PIECE_BYTES, XATTR_VERSIONS_PREFIX};
+use holdfast_objstore_proto::meta::{SizeCursor, SizeQuery, SizeRequest};
 use parking_lot::Mutex;
 
 /// A path and a few numbers.
@@ -29,6 +31,8 @@ struct Exchange {
     may_restore: bool,
     /// `None` after the last page.
     cursor: Option<HistoryCursor>,
+    /// Between two pages of `holdfast du`.
+    walk: Option<SizeCursor>,
     /// The rest of the present page.
     unread: Bytes,
 }
@@ -86,7 +90,8 @@ impl VfsAdapter {
 
         if let Some(bytes) = verb.strip_prefix("add.").and_then(from_hex) {
             let cursor = Some(HistoryCursor::default());
-            let mut exchange = known.unwrap_or(Exchange { id, request: Vec::new(), may_restore: false, cursor, unread: Bytes::new() });
+            let mut exchange =
+                known.unwrap_or(Exchange { id, request: Vec::new(), may_restore: false, cursor, walk: None, unread: Bytes::new() });
             exchange.request.extend(bytes);
             if exchange.request.len() > REQUEST_BYTES_MAX {
                 return Reply::Err(libc::ENAMETOOLONG);
@@ -95,8 +100,14 @@ impl VfsAdapter {
             return Reply::data(Bytes::new());
         }
 
-        let Some(mut exchange) = known.filter(|_| verb == "next") else { return Reply::Err(libc::ESTALE) };
-        if exchange.unread.is_empty() {
+        let Some(mut exchange) = known.filter(|_| matches!(verb, "next" | "sizes")) else { return Reply::Err(libc::ESTALE) };
+        if exchange.unread.is_empty() && verb == "sizes" {
+            let Some(request) = SizeRequest::decode(&exchange.request) else { return Reply::Err(libc::EINVAL) };
+            let user = Credentials::of(caller).user(self.vfs.inode_number(node(o.ino)));
+            let (reply, next) = self.size_page(SizeQuery { user, request, cursor: exchange.walk.take().unwrap_or_default() }).await;
+            (exchange.cursor, exchange.walk) = (None, next);
+            exchange.unread = reply.encode().into();
+        } else if exchange.unread.is_empty() {
             let Some(request) = UserRequest::decode(&exchange.request) else { return Reply::Err(libc::EINVAL) };
             let is_change = request.restore.is_some_and(|restore| !restore.is_dry_run);
             if is_change && (!exchange.may_restore || self.wind_down.refuses_changes()) {
@@ -123,7 +134,7 @@ impl VfsAdapter {
 
         let piece = exchange.unread.split_to(exchange.unread.len().min(VERSIONS_PIECE_BYTES - 1));
         let has_more = !exchange.unread.is_empty();
-        if has_more || exchange.cursor.is_some() {
+        if has_more || exchange.cursor.is_some() || exchange.walk.is_some() {
             self.exchanges.put(exchange);
         }
         Reply::data(Bytes::from([&[u8::from(has_more)], &piece[..]].concat()))

@@ -17,6 +17,7 @@ use holdfast_objstore_proto::meta::{
     Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
 use holdfast_objstore_proto::meta::{HistoryPage, MapPage, MapQuery, MovedChunks, UserQuery};
+use holdfast_objstore_proto::meta::{SizeQuery, SizeStep};
 use holdfast_objstore_proto::space::SpaceLease;
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
 use std::num::NonZeroU64;
@@ -243,6 +244,10 @@ impl Meta for Remote {
 
     fn list_versions(&self, bucket: BucketId, query: VersionQuery) -> BoxFuture<'_, MetaResult<VersionPage>> {
         call!(self.0, Call::ListVersions { bucket, query }, Answer::Versions(page) => page)
+    }
+
+    fn sizes(&self, query: SizeQuery) -> BoxFuture<'_, MetaResult<SizeStep>> {
+        call!(self.0, Call::Sizes(Box::new(query)), Answer::Sizes(step) => step)
     }
 
     fn history(&self, query: UserQuery) -> BoxFuture<'_, MetaResult<HistoryPage>> {

@@ -17,6 +17,7 @@ use holdfast_objstore_proto::meta::{
     QuotaTarget, QuotaView, Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
 use holdfast_objstore_proto::meta::{HistoryPage, MapPage, MapQuery, MovedChunks, UserQuery};
+use holdfast_objstore_proto::meta::{SizeQuery, SizeStep};
 use holdfast_objstore_proto::space::SpaceCredit;
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, StripeMeta, UploadId};
 use holdfast_objstore_rpc::Peer;
@@ -375,6 +376,7 @@ pub enum Call {
     QuotaFor { bucket: BucketId, target: QuotaTarget, owner: Owner },
     Guess(Guess),
     ReportWaitingNames(Box<crate::WaitingNames>),
+    Sizes(Box<SizeQuery>),
 }
 
 impl Call {
@@ -404,6 +406,7 @@ impl Call {
     pub fn level(&self) -> FormatLevel {
         match self {
             Self::Submit(command) => command.level(),
+            Self::Sizes(_) => FormatLevel::V10,
             _ => FormatLevel::OLDEST_SERVED,
         }
     }
@@ -457,6 +460,7 @@ pub enum Answer {
     WaitingNamesAccepted(bool),
     /// Answers [`Call::DirPage`] if [`DirPage::waiting`] is not empty. The page grants nothing.
     DirPageWithWaiting(DirPage, crate::NameChanges),
+    Sizes(SizeStep),
 }
 
 impl Prefetched {

@@ -11,4 +11,5 @@ pub(super) mod owner_quotas;
 pub(super) mod protection;
 pub(super) mod quota;
 pub(super) mod restore;
+pub(super) mod sizes;
 pub(super) mod status;

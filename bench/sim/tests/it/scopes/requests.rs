@@ -213,6 +213,11 @@ fn reads(bucket: BucketId, dir: InodeId, ino: InodeId) -> Vec<Call> {
         Call::MapPart { ino, range: 0..4096 },
         Call::MapPage(holdfast_objstore_proto::meta::MapQuery { ino, range: 0..4096, extents_max: 10, known: Vec::new() }),
         Call::MovedChunks { ino, after: None },
+        Call::Sizes(Box::new(SizeQuery {
+            user: User { uid: 0, groups: vec![0], has_all_groups: true, is_root: true, top: dir },
+            request: SizeRequest { path: Name::new(), depth: 1, by_owner: true },
+            cursor: SizeCursor::Start,
+        })),
         Call::ReadMap { ino, range: 0..4096, ahead: 0 },
         Call::Flush(ino),
         Call::Prefetch(vec![ino], Use::Read),

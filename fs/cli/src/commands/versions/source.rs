@@ -1,21 +1,15 @@
 //! Where the pages of `holdfast versions` come from: the administration API, or else the mount, which serves any user.
 
 use crate::args::versions::Subject;
-use crate::bucket_path::{self, Connected, Nearest};
+use crate::bucket_path::{self, Connected};
+use crate::mount_channel::MountChannel;
 use crate::table::escaped;
 use anyhow::{Context, bail, ensure};
 use holdfast_fs_daemon::api;
-use holdfast_objstore_base::clock::Clock;
-use holdfast_objstore_base::real::RealClock;
-use holdfast_objstore_proto::meta::{
-    Fate, HistoryEntry, Kind, Name, RestoreTarget, UserReply, UserRequest, VERSIONS_PIECE_BYTES, VersionRestore, XATTR_VERSIONS_PREFIX,
-};
-use std::ffi::{CString, OsStr};
+use holdfast_objstore_proto::meta::{Fate, HistoryEntry, Kind, Name, RestoreTarget, UserReply, UserRequest, VersionRestore};
+use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-
-/// In hex, this many bytes fit into the name of an attribute.
-const REQUEST_PIECE_BYTES: usize = 96;
 
 pub enum Source {
     Cluster {
@@ -26,11 +20,8 @@ pub enum Source {
     Mount(Channel),
 }
 
-/// `fs/fuse/src/vfs/versions.rs` describes the protocol.
 pub struct Channel {
-    place: Nearest,
-    directory: CString,
-    token: u64,
+    mount: MountChannel,
     /// The last directory that a restore has left. Each page below an unreadable directory names it again.
     left: Option<(Name, Option<Fate>)>,
 }
@@ -66,7 +57,9 @@ impl Source {
     pub fn name(&self) -> String {
         match self {
             Self::Cluster { place, .. } => format!("{}:/{}", place.bucket, escaped(&place.path)),
-            Self::Mount(Channel { place, .. }) => escaped(place.directory.join(&place.rest).components().as_path().as_os_str().as_bytes()),
+            Self::Mount(Channel { mount: MountChannel { place, .. }, .. }) => {
+                escaped(place.directory.join(&place.rest).components().as_path().as_os_str().as_bytes())
+            }
         }
     }
 
@@ -106,14 +99,10 @@ impl Source {
 impl Channel {
     /// `None` unless the path is on a mount that serves versions.
     fn open(Subject { path, bucket, .. }: &Subject) -> Option<Self> {
-        if bucket.is_some() || bucket_path::split_bucket(path).is_some() {
+        if bucket.is_some() {
             return None;
         }
-
-        let place = bucket_path::nearest_directory(path)?;
-        let channel = Self { directory: CString::new(place.directory.as_os_str().as_bytes()).ok()?, place, token: 0, left: None };
-        // Only a Holdfast mount of a tree knows this attribute.
-        channel.get("next").is_err_and(|error| error.raw_os_error() == Some(libc::ESTALE)).then_some(channel)
+        Some(Self { mount: MountChannel::open(path)?, left: None })
     }
 
     fn is_repeated(&mut self, entry: &HistoryEntry) -> bool {
@@ -129,54 +118,27 @@ impl Channel {
         is_repeated
     }
 
-    fn name(&self, verb: &str) -> io::Result<CString> {
-        Ok(CString::new(format!("{XATTR_VERSIONS_PREFIX}{:x}.{verb}", self.token))?)
-    }
-
-    fn get(&self, verb: &str) -> io::Result<Vec<u8>> {
-        let name = self.name(verb)?;
-        let mut value = vec![0_u8; VERSIONS_PIECE_BYTES];
-        // SAFETY: both strings end with NUL, and the buffer has the given length.
-        let len = unsafe { libc::getxattr(self.directory.as_ptr(), name.as_ptr(), value.as_mut_ptr().cast(), value.len()) };
-        value.truncate(usize::try_from(len).map_err(|_| io::Error::last_os_error())?);
-        Ok(value)
-    }
-
     fn begin(&mut self, restore: Option<VersionRestore>) -> io::Result<()> {
-        self.token = RealClock.boot_ns() ^ (u64::from(std::process::id()) << 40);
-        let request = UserRequest { path: self.place.rest.as_os_str().as_bytes().to_vec().into(), restore };
-        for piece in request.encode().chunks(REQUEST_PIECE_BYTES) {
-            self.get(&piece.iter().fold("add.".to_string(), |verb, byte| verb + &format!("{byte:02x}")))?;
-        }
+        let request = UserRequest { path: self.mount.place.rest.as_os_str().as_bytes().to_vec().into(), restore };
+        self.mount.send(&request.encode())?;
         if restore.is_some_and(|restore| !restore.is_dry_run) {
-            let name = self.name("allow")?;
-            // SAFETY: the three strings end with NUL, and the value has one byte before that.
-            if unsafe { libc::setxattr(self.directory.as_ptr(), name.as_ptr(), c"1".as_ptr().cast(), 1, 0) } != 0 {
-                return Err(io::Error::last_os_error());
-            }
+            self.mount.allow()?;
         }
         Ok(())
     }
 
     fn page(&mut self, restore: Option<VersionRestore>, is_first: bool) -> anyhow::Result<api::VersionsPage> {
-        let refusal = format!("the mount of {} has refused the request", self.place.directory.display());
+        let refusal = format!("the mount of {} has refused the request", self.mount.place.directory.display());
         if is_first {
             self.begin(restore).context(refusal.clone())?;
         }
-        let mut bytes = Vec::new();
-        loop {
-            let piece = self.get("next").context(refusal.clone())?;
-            bytes.extend(piece.iter().skip(1));
-            if piece.first() != Some(&1) {
-                break;
-            }
-        }
+        let bytes = self.mount.receive("next").context(refusal)?;
         match UserReply::decode(&bytes).context("the mount's answer is malformed")? {
             UserReply::Failed(why) => bail!("{why}"),
             UserReply::Page { mut entries, is_last } => {
                 entries.retain(|entry| !self.is_repeated(entry));
                 for entry in &mut entries {
-                    entry.path = self.place.on_mount.join(OsStr::from_bytes(&entry.path)).into_os_string().into_vec().into();
+                    entry.path = self.mount.place.on_mount.join(OsStr::from_bytes(&entry.path)).into_os_string().into_vec().into();
                 }
                 Ok(api::VersionsPage::of(entries, (!is_last).then(Vec::new)))
             }

@@ -21,6 +21,7 @@ pub static METHODS: &[Method] = &[
     of::<api::ListOwnerQuotasRequest>(),
     of::<api::SetOwnerQuotaRequest>(),
     of::<api::GetOwnerNamesRequest>(),
+    of::<api::ListSizesRequest>(),
     of::<api::ListSnapshotsRequest>(),
     of::<api::CreateSnapshotRequest>(),
     of::<api::ListSnapshotFilesRequest>(),

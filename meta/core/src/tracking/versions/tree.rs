@@ -14,6 +14,7 @@ mod requests;
 mod sharing;
 mod undelete;
 
+pub(crate) use access::{may_list, may_search};
 pub(crate) use key::Key;
 pub use requests::{adds_versions, keeps_tree_versions, separations};
 pub(crate) use requests::{change, delete, narrowed_directories, put, restore_by_copy};

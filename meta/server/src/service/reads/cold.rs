@@ -1,5 +1,6 @@
 //! Which rows each request reads, so that another thread can load them when they are not cached.
 
+use crate::service::admin::sizes::STEP_ITEMS;
 use crate::service::core::Core;
 use crate::service::delegations::prefetch::START_BYTES;
 use crate::state::Preloaded;
@@ -7,7 +8,7 @@ use crate::state::Unlocked;
 use holdfast_meta_client::ObjectQuery;
 use holdfast_meta_core::KvRead;
 use holdfast_meta_core::{events, read, touches};
-use holdfast_objstore_proto::meta::{Command, ListQuery, MapQuery, MetaResult, Name, VersionQuery};
+use holdfast_objstore_proto::meta::{Command, ListQuery, MapQuery, MetaResult, Name, SizeQuery, VersionQuery};
 use holdfast_objstore_proto::{BucketId, InodeId};
 
 /// A Publish of this many extents comes from random writes. Fewer rows cost less than the threads that would read them.
@@ -33,6 +34,7 @@ pub(crate) enum Rows<'a> {
     Version(BucketId, &'a ObjectQuery),
     Listing(BucketId, &'a ListQuery),
     Versions(BucketId, &'a VersionQuery),
+    Sizes(&'a SizeQuery),
     Touched(&'a Command),
     Events(BucketId, u64),
     EventPage(BucketId, holdfast_objstore_proto::events::Start),
@@ -92,6 +94,10 @@ impl Rows<'_> {
                 let query = query.clone();
                 unused(move |kv| read::list_versions(kv, bucket, &query))
             }
+            Rows::Sizes(query) => {
+                let query = query.clone();
+                unused(move |kv| read::sizes(kv, &query, STEP_ITEMS))
+            }
             Rows::Events(bucket, from) => unused(move |kv| events::stored_from(kv, bucket, from, usize::MAX)),
             Rows::EventPage(bucket, start) => unused(move |kv| events::page(kv, bucket, start)),
             Rows::Touched(command) => {
@@ -130,6 +136,7 @@ impl Core {
                 | Rows::Directories(..)
                 | Rows::Listing(..)
                 | Rows::Versions(..)
+                | Rows::Sizes(_)
                 | Rows::Events(..)
                 | Rows::EventPage(..)
                 | Rows::MapPage(_)

@@ -88,6 +88,7 @@ impl Core {
             Call::Protection(bucket) => self.plain(s, |kv| read::protection(kv, bucket)).map(Answer::Protection),
             Call::Version { bucket, key, id } => self.version(s, bucket, &key, id).await.map(Box::new).map(Answer::Version),
             Call::ListVersions { bucket, query } => self.list_versions(s, bucket, query).await.map(Answer::Versions),
+            Call::Sizes(query) => Box::pin(self.sizes_for(s, *query)).await.map(Answer::Sizes),
             Call::History(query) => Box::pin(self.history_for(s, *query)).await.map(Answer::History),
             Call::FinishFile { ino, number } => self.finish_file(s, ino, number).await.map(|()| Answer::FileFinished),
             Call::Quota { bucket, target } => self.quota_view(s, bucket, &target, None).map(Answer::Quota),

@@ -21,6 +21,7 @@ use holdfast_objstore_proto::meta::{
     QuotaView, Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
 use holdfast_objstore_proto::meta::{HistoryPage, MapPage, MapQuery, MovedChunks, UserQuery};
+use holdfast_objstore_proto::meta::{SizeQuery, SizeStep};
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
 use std::ops::Range;
 use std::sync::Arc;
@@ -166,6 +167,9 @@ impl Meta for Local {
     }
     fn list_versions(&self, bucket: BucketId, query: VersionQuery) -> BoxFuture<'_, MetaResult<VersionPage>> {
         Box::pin(self.core.list_versions(&self.session, bucket, query))
+    }
+    fn sizes(&self, query: SizeQuery) -> BoxFuture<'_, MetaResult<SizeStep>> {
+        Box::pin(self.core.sizes_for(&self.session, query))
     }
     fn history(&self, query: UserQuery) -> BoxFuture<'_, MetaResult<HistoryPage>> {
         Box::pin(self.core.history_for(&self.session, query))

@@ -211,6 +211,7 @@ impl Check<'_> {
             Call::Guess(guess) => require(guess.inodes().len() <= PREFETCH_MAX)
                 .and_then(|()| guess.inodes().iter().try_for_each(|ino| self.inode(*ino, guess.using().into()))),
             Call::MapPage(query) => self.inode(query.ino, Need::Read),
+            Call::Sizes(query) => self.inode(query.user.top, Need::Read),
             Call::DirPage(query) => self.inode(query.dir, Need::Read),
             Call::Acquire(ino, using) => self.inode(*ino, (*using).into()),
             Call::TestLock(test) => self.bucket(test.bucket).and_then(|()| self.inode(test.lock.owner.ino, Need::Read)),

@@ -174,6 +174,29 @@ async fn a_cold_listing_takes_one_load_and_sees_the_changes_in_memory() {
 }
 
 #[tokio::test]
+async fn a_cold_walk_for_sizes_holds_up_no_other_request() {
+    let (disk, _, files) = filled().await;
+    let (service, file) = open_cold(&disk).await;
+    let client = Client::mount(&service, "a").await;
+    client.write(files[0], 100).await;
+    client.meta.extents(files[0], 0..1).await.unwrap();
+    service.bucket(&n("home")).unwrap();
+
+    file.set(true);
+    let walker = service.clone();
+    let request = holdfast_objstore_proto::meta::SizeRequest { path: n(""), depth: 1, by_owner: false };
+    let walk = tokio::spawn(async move { walker.sizes(&n("home"), None, request, Default::default()).await });
+    eventually("the walk reads the device", || file.waiting.load(Ordering::SeqCst) == 1).await;
+    assert_eq!(client.meta.extents(files[0], 0..1).await.unwrap().len(), 1);
+    assert!(!walk.is_finished());
+
+    file.set(false);
+    let (page, next) = walk.await.unwrap().unwrap();
+    assert_eq!((page.sums.iter().map(|(_, sum)| sum.files).sum::<u64>(), next), (600, None));
+    service.shutdown().await.unwrap();
+}
+
+#[tokio::test]
 async fn a_failed_load_stops_the_service_as_damaged() {
     let (disk, root, _) = filled().await;
     let (service, _) = open_cold(&disk).await;

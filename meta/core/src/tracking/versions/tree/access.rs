@@ -17,6 +17,29 @@ const ALL: u32 = 7;
 pub(super) const SET_GID: u32 = 0o2000;
 pub(super) const SET_ID_BITS: u32 = 0o6000;
 
+/// Whether the user's `ls -l` of the directory would succeed. Here an owner has only the rights of the mode.
+pub(crate) fn may_list(kv: &dyn KvRead, directory: InodeId, user: &User) -> Done<bool> {
+    has_rights(kv, directory, user, READ | SEARCH)
+}
+
+/// The same for a lookup in it.
+pub(crate) fn may_search(kv: &dyn KvRead, directory: InodeId, user: &User) -> Done<bool> {
+    has_rights(kv, directory, user, SEARCH)
+}
+
+fn has_rights(kv: &dyn KvRead, ino: InodeId, user: &User, rights: u32) -> Done<bool> {
+    if user.is_root {
+        return Ok(true);
+    }
+
+    let access = Access::of(kv, ino)?;
+    if user.uid == access.uid {
+        return Ok((access.mode >> 6) & rights == rights);
+    }
+    // The kernel checks the listing and each lookup apart, so two groups can give one right each.
+    Ok([READ, SEARCH].into_iter().all(|right| rights & right == 0 || access.allows(user, right)))
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Access {
     pub uid: u32,

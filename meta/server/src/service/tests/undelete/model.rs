@@ -1,5 +1,7 @@
 //! Compares restores with the trees that a random history of several users has had.
 
+mod sizes;
+
 use super::team::{ALICE, BOB, CAROL, GUESTS, Node, ROOT, Rights, TEAM, Team, Tree, groups_of, how, is_below, text};
 use holdfast_objstore_base::rng::Rng;
 use holdfast_objstore_proto::meta::{Fate, Grantee, HistoryEntry, Kind, RestoreTarget, TimeNs, VersionRestore};
