@@ -122,6 +122,7 @@ pub(crate) struct LocalNode {
     pub images: Arc<Images>,
     pub rates: rates::History,
     pub root: keys::root::Root,
+    pub withheld_keys: keys::withheld::WithheldKeys,
     rotated: Option<status::rotation::Rotated>,
     /// Set on a node with a gateway. It holds `None` without `--oidc-file`.
     pub sign_in: OnceLock<Option<Arc<SignIn>>>,
@@ -157,6 +158,7 @@ impl LocalNode {
             images,
             rates,
             root: Default::default(),
+            withheld_keys: Default::default(),
             rotated: status::rotation::Rotated::of(sealing),
             sign_in,
             way_out,

@@ -405,6 +405,7 @@ impl Process {
 
         let (keyring, mut tasks) = (Arc::new(Keyring::new(node.clone(), sealing)), JoinSet::new());
         tasks.spawn(watch_osds(node.clone()));
+        tasks.spawn(keyring.clone().store_uses());
         if let Some(store) = storage.store.clone().filter(|store| mode.member().is_some() && store.config().wrapping_key.is_some()) {
             tasks.spawn(crate::storage::marker::keep_current(store, storage.osds.clone()));
         }

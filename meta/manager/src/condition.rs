@@ -184,6 +184,10 @@ conditions! {
     Warning MoreSecretsPredateRotation(count: usize) "{count} more secrets predate the rotation; they are listed as these are replaced";
     Warning ReplicaTokenEnded(id: u64)
         "the replica token {id} has ended, but keeps its snapshots; run `holdfast token revoke {id}` once its replica has synced with a new token";
+    Warning KeysWithheldFromReplica(token: u64, count: usize)
+        "the replica with the token {token} lacks the S3 keys that expire or are disabled ({count}); upgrade its cluster, and run `holdfast admin upgrade` there";
+    Warning KeysWithheldBySource(bucket: String, count: usize)
+        "the replica {bucket} lacks the S3 keys of its source that expire or are disabled ({count}); run `holdfast admin upgrade`";
     Warning SignInImpaired(text: String) "sign-in: {text}";
     Note NodeInMaintenance(node: Named, left: String) "{node} is in maintenance for another {left}: its absence starts no rebuild";
     Note NodeExpectedBack(node: Named, left: String, id: u64)

@@ -58,13 +58,52 @@ pub struct SharedFolder {
     pub directory: Option<InodeId>,
 }
 
-/// Everything that is stored about one key.
+/// The rows of a key that exist below level 10 too.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyRows {
     pub stored: StoredKey,
     pub policy: Option<KeyPolicy>,
     /// When an operator last changed the key, at any site. Zero if nobody has.
     pub changed_ns: u64,
+}
+
+/// What ends a key before its deletion. The default ends nothing, and has no row.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyValidity {
+    /// A whole second of the wall clock.
+    pub expires_ns: Option<u64>,
+    pub is_disabled: bool,
+    pub link: Option<SharedFolder>,
+}
+
+impl KeyValidity {
+    pub fn is_unlimited(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Why the key does not work at this time: "disabled" or "expired".
+    pub fn refusal(&self, now_ns: u64) -> Option<&'static str> {
+        if self.is_disabled { Some("disabled") } else { self.expires_ns.is_some_and(|end| end <= now_ns).then_some("expired") }
+    }
+
+    /// Admits a key only while both do. The link is that of `self`.
+    pub fn within(&self, other: &KeyValidity) -> KeyValidity {
+        let expires_ns = self.expires_ns.into_iter().chain(other.expires_ns).min();
+        KeyValidity { expires_ns, is_disabled: self.is_disabled || other.is_disabled, link: self.link.clone() }
+    }
+}
+
+/// The rows of a key that one command replaces. The time of its last use is not among them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WholeKey {
+    pub rows: KeyRows,
+    pub validity: KeyValidity,
+}
+
+/// The start of the hour. Uses are stored to the hour, so that a busy key costs few commits.
+pub fn hour_of(wall_ns: u64) -> u64 {
+    const HOUR_NS: u64 = 3_600_000_000_000;
+    wall_ns - wall_ns % HOUR_NS
 }
 
 /// A replica's copy of the keys of its source. No gateway accepts them.
@@ -113,4 +152,11 @@ pub enum S3Change {
     },
     /// Stores or drops the copy of a replica.
     CopyKeys(BucketId, Option<CopiedKeys>),
+    /// `ReplaceKey` with the validity. Level 10.
+    ReplaceWholeKey {
+        old: Option<Box<WholeKey>>,
+        new: Box<WholeKey>,
+    },
+    /// Key ids, each with the [`hour_of`] a use. Level 10.
+    NoteKeyUses(Vec<(String, u64)>),
 }

@@ -16,7 +16,7 @@ use crate::policy::context::Context;
 use crate::policy::{Action, Policy, ResourceType, Sender, Verdict, minio};
 use crate::sts::web_identity::SignedIn;
 use holdfast_objstore_base::dump::hex;
-use holdfast_objstore_proto::access::{AccessKey, DEFAULT_UMASK, Dialect, Permissions};
+use holdfast_objstore_proto::access::{AccessKey, DEFAULT_UMASK, Dialect, KeyValidity, Permissions};
 use holdfast_objstore_proto::meta::{Command, Owner};
 use hyper::http::Extensions;
 use std::sync::Arc;
@@ -41,7 +41,8 @@ impl Caller {
     pub(crate) const ANONYMOUS: Caller = Caller(None);
 
     pub(crate) fn root(id: String, secret: String) -> Self {
-        let record = Arc::new(KeyRecord { key: AccessKey { id, ..AccessKey::default() }, secret, policy: None });
+        let key = AccessKey { id, ..AccessKey::default() };
+        let record = Arc::new(KeyRecord { key, secret, policy: None, validity: KeyValidity::default(), last_used_ns: None });
         Self(Some(Arc::new(Key { record, is_root: true, identity: None, boundaries: Vec::new(), temporary_secret: None, signed_in: None })))
     }
 
@@ -58,6 +59,21 @@ impl Caller {
             key.boundaries.extend(session_policy);
             Arc::new(key)
         }))
+    }
+
+    /// `None` for the root key and for an anonymous caller. A temporary key has its parent's.
+    pub(crate) fn stored_record(&self) -> Option<&KeyRecord> {
+        self.0.as_ref().filter(|key| !key.is_root).map(|key| &*key.record)
+    }
+
+    pub(crate) fn validity(&self) -> Option<&KeyValidity> {
+        self.stored_record().map(|record| &record.validity)
+    }
+
+    /// When a temporary key that this key issues now ends, in seconds since 1970.
+    pub(crate) fn end_of_session(&self, seconds: i64) -> i64 {
+        let wanted = time::OffsetDateTime::now_utc().unix_timestamp() + seconds;
+        self.validity().and_then(|validity| validity.expires_ns).map_or(wanted, |end_ns| wanted.min((end_ns / 1_000_000_000) as i64))
     }
 
     pub(crate) fn is_temporary(&self) -> bool {

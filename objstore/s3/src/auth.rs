@@ -5,7 +5,7 @@ use crate::policy::Policy;
 use crate::sts::token::{self, Claims};
 use crate::sts::web_identity::{Roles, SignedIn, Standing};
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_proto::access::{AccessKey, Dialect, KeyPolicy};
+use holdfast_objstore_proto::access::{AccessKey, Dialect, KeyPolicy, KeyValidity, hour_of};
 use parking_lot::{Mutex, RwLock};
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 use std::collections::HashMap;
@@ -19,11 +19,15 @@ pub struct KeyRecord {
     pub key: AccessKey,
     pub secret: String,
     pub policy: Option<KeyPolicy>,
+    pub validity: KeyValidity,
+    pub last_used_ns: Option<u64>,
 }
 
 pub trait KeyStore: Send + Sync {
     /// Reflects every creation and deletion that was acknowledged before the call, or fails with the reason. `id` is untrusted.
     fn find<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<Arc<KeyRecord>>, String>>;
+    /// Records in the background that the key has signed a request in this hour.
+    fn note_use(&self, id: &str, hour_ns: u64);
     /// Encrypts and authenticates with a key that all gateways of the cluster have, also after a restart.
     fn seal<'a>(&'a self, plaintext: &'a [u8]) -> BoxFuture<'a, Result<Vec<u8>, String>>;
     /// `None` unless this cluster sealed exactly these bytes, and has not rotated its keys since.
@@ -77,6 +81,10 @@ fn unavailable(why: String) -> S3Error {
     s3_error!(ServiceUnavailable, "The access key cannot be checked at the moment; try again.")
 }
 
+fn now_ns() -> u64 {
+    time::OffsetDateTime::now_utc().unix_timestamp_nanos().try_into().unwrap_or_default()
+}
+
 impl Keys {
     pub fn new(root: RootKey, store: Arc<dyn KeyStore>) -> Self {
         Self { root, roles: None, store, parsed: Arc::default(), serves_console: false }
@@ -91,8 +99,26 @@ impl Keys {
         Self { serves_console: true, ..self }
     }
 
-    /// The holder of a permanent key.
+    /// The holder of a permanent key that works now.
     pub(crate) async fn find(&self, id: &str) -> S3Result<Caller> {
+        let caller = self.find_any(id).await?;
+        match caller.validity().and_then(|validity| validity.refusal(now_ns())) {
+            Some(state) => Err(s3_error!(InvalidAccessKeyId, "The access key is {state}.")),
+            None => Ok(caller),
+        }
+    }
+
+    /// Call it only once the caller is proven, because anybody can name a key.
+    pub(crate) fn note_use(&self, caller: &Caller) {
+        let Some(record) = caller.stored_record() else { return };
+        let hour_ns = hour_of(now_ns());
+        if record.last_used_ns < Some(hour_ns) {
+            self.store.note_use(&record.key.id, hour_ns);
+        }
+    }
+
+    /// The holder of a permanent key, even of an expired or disabled one.
+    pub(crate) async fn find_any(&self, id: &str) -> S3Result<Caller> {
         if let Some(root) = self.root.with_id(id) {
             return Ok(root);
         }
@@ -118,7 +144,10 @@ impl Keys {
                 Ok(parent.temporary(claims.secret, policy, claims.signed_in))
             }
             Err(e) if *e.code() != S3ErrorCode::InvalidAccessKeyId => Err(e),
-            _ => Err(s3_error!(InvalidAccessKeyId, "The key that issued this temporary key was deleted or replaced.")),
+            _ => Err(s3_error!(
+                InvalidAccessKeyId,
+                "The key that issued this temporary key was deleted or replaced, or is expired or disabled."
+            )),
         }
     }
 

@@ -126,7 +126,7 @@ impl AssumeRole {
         };
         self.0.check_policy(parent)?;
 
-        let ((id, secret), expires_s) = (token::generate_pair(), time::OffsetDateTime::now_utc().unix_timestamp() + self.0.seconds);
+        let ((id, secret), expires_s) = (token::generate_pair(), parent.end_of_session(self.0.seconds));
         let claims = Claims {
             id,
             secret,

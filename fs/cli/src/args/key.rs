@@ -1,5 +1,6 @@
 //! The arguments of `holdfast key`.
 
+use super::expiry::{Expiry, expiry};
 use super::{DataDir, Of, Removal};
 use clap::{ArgGroup, Args, Subcommand};
 use holdfast_fs_daemon::api::CreateKeyRequest;
@@ -9,13 +10,15 @@ use std::path::PathBuf;
 pub enum Key {
     /// Create a key and print it as an AWS credentials file
     #[command(
-        after_help = "Examples:\n  holdfast key create reports --read-only --data ./data\n  holdfast key create alice --bucket home --uid 1000 --gid 1000 --umask 027 --data ./data > alice.credentials\n  holdfast key create app --import app.credentials --policy app.json --data ./data"
+        after_help = "Examples:\n  holdfast key create reports --read-only --data ./data\n  holdfast key create alice --bucket home --uid 1000 --gid 1000 --umask 027 --data ./data > alice.credentials\n  holdfast key create auditor --read-only --expires 30d --data ./data\n  holdfast key create app --import app.credentials --policy app.json --data ./data"
     )]
     Create {
         /// A label for `key list` and `key delete`
         name: Option<String>,
         #[command(flatten)]
         permissions: PermissionFlags,
+        #[command(flatten)]
+        validity: Box<ValidityFlags>,
         /// Take the key from this AWS credentials file, or with its rights from the JSON of --json. - is standard input
         #[arg(long, value_name = "FILE")]
         import: Option<PathBuf>,
@@ -31,12 +34,12 @@ pub enum Key {
         #[command(flatten)]
         of: Of,
     },
-    /// Change the rights or the secret of a key. Buckets and a policy replace each other; the id and all other rights stay
+    /// Change the rights, the secret or the expiry of a key, or disable it. Buckets and a policy replace each other; the id and all other rights stay
     #[command(
-        after_help = "Examples:\n  holdfast key set reports --read-write --bucket home --data ./data\n  holdfast key set alice --new-secret --data ./data > alice.credentials\n  holdfast key set --root --new-secret --data ./data"
+        after_help = "Examples:\n  holdfast key set reports --read-write --bucket home --data ./data\n  holdfast key set alice --disable --data ./data\n  holdfast key set alice --new-secret --data ./data > alice.credentials\n  holdfast key set --root --new-secret --data ./data"
     )]
     Set(Box<SetKey>),
-    /// List the created keys, without their secrets. The root key is in the credentials file
+    /// List the created keys with their expiry and last use, without their secrets. The root key is in the credentials file
     #[command(after_help = "Example:\n  holdfast key list --data ./data")]
     List {
         #[command(flatten)]
@@ -61,6 +64,7 @@ pub enum Key {
 #[command(
     group = ArgGroup::new("rights")
         .args(["read_only", "read_write", "bucket", "no_bucket", "all_buckets", "policy", "uid", "gid", "umask"])
+        .args(["expires", "disable", "enable"])
         .multiple(true),
     mut_args = without_default
 )]
@@ -70,6 +74,8 @@ pub struct SetKey {
     pub key: Option<String>,
     #[command(flatten)]
     pub permissions: PermissionFlags,
+    #[command(flatten)]
+    pub validity: ValidityFlags,
     /// Allow writes too
     #[arg(long, alias = "readwrite", conflicts_with = "read_only")]
     pub read_write: bool,
@@ -97,11 +103,24 @@ pub struct SetKey {
 
 /// A right that `key set` does not name stays, so the defaults of `key create` do not apply.
 fn without_default(arg: clap::Arg) -> clap::Arg {
-    if !["bucket", "uid", "gid", "umask"].contains(&arg.get_id().as_str()) {
+    if !["bucket", "uid", "gid", "umask", "expires"].contains(&arg.get_id().as_str()) {
         return arg;
     }
     let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
     arg.help(help.split(" [default").next().unwrap_or_default().to_string())
+}
+
+#[derive(Args)]
+pub struct ValidityFlags {
+    /// How long the key is valid, until when in UTC, or never. Its presigned URLs and temporary keys end with it [default: never]
+    #[arg(long, alias = "expiry", value_name = "DURATION|DATE", value_parser = expiry)]
+    pub expires: Option<Expiry>,
+    /// Refuse the key, its presigned URLs and its temporary keys until --enable
+    #[arg(long, alias = "disabled")]
+    pub disable: bool,
+    /// Accept the key, unless it has expired
+    #[arg(long, alias = "enabled", conflicts_with = "disable")]
+    pub enable: bool,
 }
 
 #[derive(Args)]

@@ -1,14 +1,10 @@
 //! The arguments of `holdfast token`. Its older spelling, `cluster token`, takes further flags.
 
-use super::duration::{Period, period};
+use super::duration::Period;
 use super::{Cli, DataDir, Of, Removal};
 use clap::{ArgGroup, Args, Command, Parser, Subcommand};
-use holdfast_objstore_base::clock::Clock;
-use holdfast_objstore_base::real::RealClock;
 use std::ffi::OsString;
 use std::path::PathBuf;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 #[derive(Args)]
 #[command(
@@ -145,16 +141,8 @@ pub fn put_subcommand_first(arguments: &mut [OsString]) {
 /// `None` is `never`.
 type Expiry = Option<Period>;
 
-/// A duration, `never`, or a date such as `2027-06-30`, `2027-06-30 18:00` or `2027-06-30T18:00:00+02:00`.
 fn expiry(text: &str) -> Result<Expiry, String> {
-    if super::means_never(text) {
-        return Ok(None);
-    }
-    let date = text.trim().replacen(' ', "T", 1);
-    let moment = ["", "Z", ":00Z", "T00:00:00Z"].iter().find_map(|rest| OffsetDateTime::parse(&format!("{date}{rest}"), &Rfc3339).ok());
-    let Some(moment) = moment else { return period(text).map(Some).map_err(|why| format!("{why}, or a date as YYYY-MM-DD")) };
-    let seconds = moment.unix_timestamp() - (RealClock.wall_ns() / 1_000_000_000) as i64;
-    period(&format!("{seconds}s")).map(Some).map_err(|_| "choose a date in the next ten years".into())
+    super::expiry::expiry(text)?.lifetime()
 }
 
 fn bucket_name(text: &str) -> Result<String, &'static str> {

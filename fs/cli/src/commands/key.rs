@@ -3,31 +3,40 @@
 mod file;
 
 use super::token::make_output_private;
-use crate::args::{Key, SetKey};
+use crate::args::{Key, SetKey, ValidityFlags};
 use crate::input;
-use crate::table::{or_dash, print_json};
+use crate::prompt::Asking;
+use crate::table::{or_dash, print_json, render};
 use anyhow::{anyhow, ensure};
 use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::api;
 use holdfast_fs_daemon::node::keys::policy;
+use holdfast_fs_daemon::node::keys::validity::{checked, time_text};
+use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_host::credentials::REGION;
+use holdfast_objstore_proto::access::KeyValidity;
 use std::path::Path;
 
 pub async fn run(command: Key) -> anyhow::Result<()> {
     match command {
-        Key::Create { name, permissions, import, policy, dialect, json, of } => {
+        Key::Create { name, permissions, validity, import, policy, dialect, json, of } => {
             let policy = policy.map(|path| read_policy(&path, dialect.as_deref())).transpose()?;
             let settings = permissions.request(name.unwrap_or_default());
             let mut request = api::ImportKeyRequest { settings: Some(settings.clone()), policy, ..Default::default() };
+            let asked = validity_request(*validity)?;
+            let mut validity = checked(asked.expires_ns, asked.disabled == Some(true));
             if let Some(path) = &import {
-                request = file::import_request(path, request)?;
+                let (imported, stated) = file::import_request(path, request)?;
+                request = imported;
+                validity = file::shortened(&stated, &asked)?;
             }
 
             let mut client = of.connect().await?;
-            let key = if import.is_none() && request.policy.is_none() {
+            let key = if import.is_none() && request.policy.is_none() && validity.is_unlimited() {
                 client.call(settings).await?
             } else {
-                client.call(request).await?.key.unwrap_or_default()
+                import_key(&mut client, request, &validity).await?.key.unwrap_or_default()
             };
 
             protect_output();
@@ -39,6 +48,7 @@ pub async fn run(command: Key) -> anyhow::Result<()> {
                 print_credentials(&key)
             }
 
+            note_validity(&key);
             note_missing_buckets(&mut client, &key).await;
         }
         Key::Set(flags) => set(*flags).await?,
@@ -56,8 +66,39 @@ pub async fn run(command: Key) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// A key without a validity goes through the method that older nodes have too.
+pub(super) async fn import_key(
+    client: &mut Client,
+    key: api::ImportKeyRequest,
+    validity: &KeyValidity,
+) -> anyhow::Result<api::ImportKeyReply> {
+    if validity.is_unlimited() {
+        return client.call(key).await;
+    }
+    client.call(api::ImportKeyWithValidityRequest { key: Some(key), expires_ns: validity.expires_ns, disabled: validity.is_disabled }).await
+}
+
+/// What the flags ask for, without a key.
+fn validity_request(ValidityFlags { expires, disable, enable }: ValidityFlags) -> anyhow::Result<api::SetKeyValidityRequest> {
+    let moment = expires.map(|expires| expires.moment_ns(Asking::OnTerminal)).transpose()?;
+    let disabled = (disable || enable).then_some(disable);
+    Ok(api::SetKeyValidityRequest { change: None, expires_ns: moment.flatten(), never_expires: moment == Some(None), disabled })
+}
+
+fn state(key: &api::Key) -> &'static str {
+    checked(key.expires_ns, key.disabled).refusal(RealClock.wall_ns()).unwrap_or("enabled")
+}
+
+fn note_validity(key: &api::Key) {
+    match (state(key), key.expires_ns) {
+        ("enabled", None) => {}
+        ("enabled", Some(wall_ns)) => eprintln!("the key expires at {}", time_text(wall_ns)),
+        (state, _) => eprintln!("note: the key is {state}; see `holdfast key set --help`"),
+    }
+}
+
 async fn set(flags: SetKey) -> anyhow::Result<()> {
-    let SetKey { key, permissions, read_write, all_buckets, policy, dialect, new_secret, json, of, .. } = flags;
+    let SetKey { key, permissions, validity, read_write, all_buckets, policy, dialect, new_secret, json, of, .. } = flags;
     let mut policy = policy.map(|path| read_policy(&path, dialect.as_deref())).transpose()?;
     if let Some(policy) = policy.as_mut().filter(|policy| dialect.is_none() && policy.dialect == "aws") {
         // A plain document says nothing about its dialect, so the key's stays.
@@ -67,10 +108,18 @@ async fn set(flags: SetKey) -> anyhow::Result<()> {
     let api::CreateKeyRequest { read_only, buckets, uid, gid, umask, .. } = permissions.request(String::new());
     let read_only = (read_only || read_write).then_some(read_only);
     let names_buckets = buckets.is_some();
+    let validity = validity_request(validity)?;
 
     let mut client = of.connect().await?;
     let changed = match key {
-        Some(key) => client.call(api::SetKeyRequest { key, read_only, buckets, all_buckets, policy, uid, gid, umask, new_secret }).await?,
+        Some(key) => {
+            let change = api::SetKeyRequest { key, read_only, buckets, all_buckets, policy, uid, gid, umask, new_secret };
+            if validity == api::SetKeyValidityRequest::default() {
+                client.call(change).await?
+            } else {
+                client.call(api::SetKeyValidityRequest { change: Some(change), ..validity }).await?
+            }
+        }
         None => renew_root_secret(&mut client).await?,
     };
 
@@ -81,8 +130,12 @@ async fn set(flags: SetKey) -> anyhow::Result<()> {
         print_json(&changed)?;
     } else if new_secret {
         print_credentials(&changed);
+        note_validity(&changed);
     } else {
-        print_table(vec![changed.clone()]);
+        // Only the list has the last use. The change is stored already, so a failure to list is no error.
+        let listed = client.call(api::ListKeysRequest {}).await.unwrap_or_default().keys;
+        let last_used_ns = listed.iter().find(|key| key.access_key == changed.access_key).and_then(|key| key.last_used_ns);
+        print_table(vec![api::Key { last_used_ns, ..changed.clone() }]);
     }
 
     if names_buckets {
@@ -137,24 +190,25 @@ fn print_credentials(key: &api::Key) {
 }
 
 fn print_table(keys: Vec<api::Key>) {
-    let print = |[id, access, uid, gid, umask, buckets, name]: [&str; 7]| {
-        println!("{id:<21} {access:<11} {uid:<6} {gid:<6} {umask:<6} {buckets:<20} {name}");
+    let head = ["ACCESS KEY", "ACCESS", "UID", "GID", "UMASK", "BUCKETS", "STATE", "EXPIRES", "LAST USE", "NAME"];
+    print!("{}", render(&head, keys.into_iter().map(table_row)));
+}
+
+fn table_row(key: api::Key) -> Vec<String> {
+    let access = match (key.read_only, &key.policy) {
+        (true, _) => "read-only",
+        (false, Some(_)) => "policy",
+        (false, None) => "read-write",
     };
-    print(["ACCESS KEY", "ACCESS", "UID", "GID", "UMASK", "BUCKETS", "NAME"]);
-    for key in keys {
-        let access = match (key.read_only, &key.policy) {
-            (true, _) => "read-only",
-            (false, Some(_)) => "policy",
-            (false, None) => "read-write",
-        };
-        let buckets = key.buckets.map_or("*".into(), |buckets| buckets.names.join(","));
-        let buckets = if key.policy.is_some() {
-            "(policy)"
-        } else if buckets.is_empty() {
-            "-"
-        } else {
-            &buckets
-        };
-        print([&key.access_key, access, &or_dash(key.uid), &or_dash(key.gid), &or_dash(key.umask), buckets, &key.name]);
-    }
+    let buckets = match &key.buckets {
+        _ if key.policy.is_some() => "(policy)".into(),
+        None => "*".into(),
+        Some(buckets) if buckets.names.is_empty() => "-".into(),
+        Some(buckets) => buckets.names.join(","),
+    };
+
+    let state = state(&key).into();
+    let expires = key.expires_ns.map_or("never".into(), time_text);
+    let last_use = or_dash(key.last_used_ns.map(|hour_ns| time_text(hour_ns).replace(":00Z", "Z")));
+    vec![key.access_key, access.into(), or_dash(key.uid), or_dash(key.gid), or_dash(key.umask), buckets, state, expires, last_use, key.name]
 }

@@ -10,13 +10,18 @@ use anyhow::{Context, bail};
 use earlier::Outdated;
 use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::api;
+use holdfast_fs_daemon::node::keys::validity::in_words;
 use holdfast_fs_daemon::node::transfer::file::{BucketEntry, KeyEntry, SettingsFile, VERSION};
 use holdfast_fs_daemon::node::transfer::minio::{self, Conversion};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 pub async fn export(mut client: Client, with_secrets: bool) -> anyhow::Result<()> {
-    let keys = if with_secrets { client.call(api::RevealKeysRequest {}).await? } else { client.call(api::ListKeysRequest {}).await? };
+    let keys = if with_secrets {
+        client.call(api::RevealKeysRequest { knows_validity: true }).await?
+    } else {
+        client.call(api::ListKeysRequest {}).await?
+    };
     let mut keys: Vec<KeyEntry> = keys.keys.into_iter().map(KeyEntry::of).collect::<Result<_, _>>()?;
     keys.sort_by(|a, b| a.access_key.cmp(&b.access_key));
     let (new_buckets, mut buckets) = (Some(client.call(api::GetS3SettingsRequest {}).await?.new_buckets), Vec::new());
@@ -108,6 +113,16 @@ impl Report {
             self.changes.push(format!("key {id}: delete it"));
         }
 
+        for (id, validity) in &outdated.shortened {
+            let change = Some(api::SetKeyRequest { key: id.clone(), ..Default::default() });
+            let disabled = validity.is_disabled.then_some(true);
+            if !self.dry_run {
+                let request = api::SetKeyValidityRequest { change, expires_ns: validity.expires_ns, never_expires: false, disabled };
+                client.call(request).await.with_context(|| format!("key {id}"))?;
+            }
+            self.changes.push(format!("key {id}: limit it{}", in_words(validity)));
+        }
+
         if let Some(shape) = &settings.new_buckets
             && !client.call(api::GetS3SettingsRequest {}).await?.new_buckets.eq_ignore_ascii_case(shape.trim())
         {
@@ -134,7 +149,7 @@ impl Report {
         }
 
         for key in &settings.keys {
-            let result = self.key(client, key, outdated.replaced.contains(&key.access_key)).await;
+            let result = self.key(client, key, outdated).await;
             self.record(result.with_context(|| format!("key {}", key.access_key)))?;
         }
         Ok(())
@@ -159,22 +174,25 @@ impl Report {
         Ok(())
     }
 
-    async fn key(&mut self, client: &mut Client, key: &KeyEntry, is_replaced: bool) -> anyhow::Result<()> {
+    async fn key(&mut self, client: &mut Client, key: &KeyEntry, outdated: &Outdated) -> anyhow::Result<()> {
         let id = &key.access_key;
-        let Some(mut request) = key.request()? else {
+        let Some((mut request, validity)) = key.request()? else {
             self.notes.push(format!("key {id} is skipped, because the file lacks its secret; export with --with-secrets"));
             return Ok(());
         };
         request.dry_run = self.dry_run;
-        if is_replaced && self.dry_run {
+        let is_replaced = outdated.replaced.contains(id);
+        let is_shortened = outdated.shortened.contains_key(id);
+        if (is_replaced || is_shortened) && self.dry_run {
             // The id is still taken, so the check uses a generated one.
             request.access_key.clear();
             request.secret_key.clear();
         } else if is_replaced {
             client.call(api::DeleteKeyRequest { key: id.clone() }).await?;
         }
-        if !client.call(request).await?.existed {
-            self.changes.push(format!("key {id}: {}", if is_replaced { "replace its policy" } else { "create it" }));
+        if !super::key::import_key(client, request, &validity).await?.existed && (is_replaced || !is_shortened) {
+            let change = if is_replaced { "replace its policy" } else { "create it" };
+            self.changes.push(format!("key {id}: {change}{}", in_words(&validity)));
         }
         Ok(())
     }

@@ -10,13 +10,14 @@ use crate::frontends::mount::added::{Added, MountCommand};
 use crate::frontends::mount::{self, Mount};
 use crate::node::buckets::{self, DescribeBucket, DescribeBuckets};
 use crate::node::call::{Need, call};
-use crate::node::keys::permissions;
+use crate::node::keys::{permissions, validity};
 use crate::node::member::tokens;
 use crate::node::{osds, setting, status};
 use crate::storage::cache::{self, CacheCommand};
 use crate::storage::osds::{Change, settle};
 use holdfast_meta_client::MetaError;
 use holdfast_objstore_client::Objects;
+use holdfast_objstore_proto::access::KeyValidity;
 use holdfast_objstore_proto::cluster::{TokenId, TokenKind};
 use holdfast_objstore_proto::meta::Command;
 use serde_json::json;
@@ -180,46 +181,76 @@ call!(
     subject = key_id
 );
 async fn create_key(r: api::CreateKeyRequest, process: &Process) -> Result<api::Key> {
-    Ok(process.cluster()?.keyring.create(r.name.clone(), permissions(&r)?).await?)
+    Ok(process.cluster()?.keyring.create(r.name.clone(), permissions(&r)?, None, KeyValidity::default()).await?)
 }
 
-// The id is not logged before it is checked, because the two values may have been swapped.
-call!(
-    api::ImportKeyRequest,
-    Process,
-    import_key,
-    |r| {
-        let (settings, verb) = (r.settings.clone().unwrap_or_default(), if r.dry_run { "check" } else { "create" });
-        let policy = if r.policy.is_some() { " and a policy" } else { "" };
-        Need::Full.changing(format!("{verb} the S3 key {:?} with {}{policy}", settings.name, json!(permissions(&settings)?)))
-    },
-    subject = |reply| reply.key.as_ref().map(key_id).unwrap_or_default()
-);
+call!(api::ImportKeyRequest, Process, import_key, |r| Need::Full.changing(import_in_words(r)?), subject = imported_id);
 async fn import_key(r: api::ImportKeyRequest, process: &Process) -> Result<api::ImportKeyReply> {
-    let permissions = permissions(&r.settings.clone().unwrap_or_default())?;
-    Ok(process.cluster()?.keyring.import(r, permissions).await?)
+    Ok(process.cluster()?.keyring.import(r, KeyValidity::default()).await?)
+}
+
+call!(
+    api::ImportKeyWithValidityRequest,
+    Process,
+    import_key_with_validity,
+    |r| {
+        let validity = validity::in_words(&validity::checked(r.expires_ns, r.disabled));
+        Need::Full.changing(import_in_words(&r.key.clone().unwrap_or_default())? + &validity)
+    },
+    subject = imported_id
+);
+async fn import_key_with_validity(r: api::ImportKeyWithValidityRequest, process: &Process) -> Result<api::ImportKeyReply> {
+    Ok(process.cluster()?.keyring.import(r.key.unwrap_or_default(), validity::checked(r.expires_ns, r.disabled)).await?)
+}
+
+/// The id is not logged before it is checked, because the two values may have been swapped.
+fn import_in_words(r: &api::ImportKeyRequest) -> Result<String> {
+    let (settings, verb) = (r.settings.clone().unwrap_or_default(), if r.dry_run { "check" } else { "create" });
+    let policy = if r.policy.is_some() { " and a policy" } else { "" };
+    Ok(format!("{verb} the S3 key {:?} with {}{policy}", settings.name, json!(permissions(&settings)?)))
+}
+
+fn imported_id(reply: &api::ImportKeyReply) -> String {
+    reply.key.as_ref().map(key_id).unwrap_or_default()
 }
 
 call!(api::RevealKeysRequest, Process, reveal_keys, |_| Need::Full.setting("export the secrets of all S3 keys"));
-async fn reveal_keys(_: api::RevealKeysRequest, process: &Process) -> Result<api::ListKeysReply> {
-    Ok(api::ListKeysReply { keys: process.cluster()?.keyring.reveal().await? })
+async fn reveal_keys(r: api::RevealKeysRequest, process: &Process) -> Result<api::ListKeysReply> {
+    let keys = process.cluster()?.keyring.reveal().await?;
+    if !r.knows_validity && keys.iter().any(|key| key.expires_ns.is_some() || key.disabled) {
+        return Err("some S3 keys expire or are disabled, which this client would not keep; use a newer release".into());
+    }
+    Ok(api::ListKeysReply { keys })
 }
 
 // It needs the rights of a creation, so a token gives a key nothing that it could not give a new one.
+call!(api::SetKeyRequest, Process, set_key, |r| Need::Full.changing(change_in_words(r)), subject = key_id);
+async fn set_key(r: api::SetKeyRequest, process: &Process) -> Result<api::Key> {
+    set_key_validity(api::SetKeyValidityRequest { change: Some(r), ..Default::default() }, process).await
+}
+
 call!(
-    api::SetKeyRequest,
+    api::SetKeyValidityRequest,
     Process,
-    set_key,
+    set_key_validity,
     |r| {
-        let policy = if r.policy.is_some() { " and a new policy" } else { "" };
-        let mut shown = json!(api::SetKeyRequest { policy: None, ..r.clone() });
-        shown.as_object_mut().expect("a message is an object").retain(|field, value| field != "key" && !value.is_null());
-        Need::Full.changing(format!("change an S3 key with {shown}{policy}"))
+        api::require(r.expires_ns.is_none() || !r.never_expires, "a key either expires or never does")?;
+        let ends = validity::in_words(&validity::checked(r.expires_ns, r.disabled == Some(true)));
+        let never = if r.never_expires { ", never expires" } else { "" };
+        let enabled = if r.disabled == Some(false) { ", enabled" } else { "" };
+        Need::Full.changing(format!("{}{ends}{never}{enabled}", change_in_words(&r.change.clone().unwrap_or_default())))
     },
     subject = key_id
 );
-async fn set_key(r: api::SetKeyRequest, process: &Process) -> Result<api::Key> {
+async fn set_key_validity(r: api::SetKeyValidityRequest, process: &Process) -> Result<api::Key> {
     Ok(process.cluster()?.keyring.set(r).await?)
+}
+
+fn change_in_words(r: &api::SetKeyRequest) -> String {
+    let policy = if r.policy.is_some() { " and a new policy" } else { "" };
+    let mut shown = json!(api::SetKeyRequest { policy: None, ..r.clone() });
+    shown.as_object_mut().expect("a message is an object").retain(|field, value| field != "key" && !value.is_null());
+    format!("change an S3 key with {shown}{policy}")
 }
 
 call!(api::ListKeysRequest, Process, list_keys, |_| Need::ReadCluster.reading());

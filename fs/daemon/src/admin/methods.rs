@@ -8,7 +8,7 @@ use crate::api::{self, Kind, Result};
 use crate::frontends::mount::added::MountCommand;
 use crate::node::call::{Call, Metadata, Need, On, Place, Policy};
 use crate::node::forward::Answerer;
-use crate::node::keys::{copies, root, table};
+use crate::node::keys::{copies, root, table, uses, withheld};
 use crate::node::{LocalNode, buckets, failover, member, osds, rates, replicas, s3_settings, setting, status, topology, webhooks};
 use crate::storage::cache::CacheCommand;
 use holdfast_objstore_base::BoxFuture;
@@ -66,6 +66,7 @@ pub static UNPUBLISHED: &[Method] = methods! {
     osds::ReplaceOwnOsd, osds::ScanOsd, rates::GetRates, status::GetClusterStatus, status::clocks::GetClock,
     replicas::AttachReplica, replicas::ConfigureReplica, replicas::Demote, replicas::ForceDemotion, replicas::ServeReplica,
     failover::CheckFollowing, failover::CheckPromotions, failover::FinishPromotion, copies::GetCopiedKeys, copies::DropCopiedKeys,
+    table::GetWholeKeys, table::ReplaceWholeKey, uses::NoteKeyUses, withheld::NoteWithheldKeys,
     table::GetChangeableKeys, table::ReplaceStoredKey, root::FollowRootKey,
     table::ListStoredKeys, table::StoreKey, table::DeleteStoredKey,
     status::encryption::ReportEncryption,

@@ -7,7 +7,7 @@ use super::control::Cluster;
 use super::methods::Process;
 use crate::api::{self, Kind, Result, Rpc};
 use crate::node::call::{Metadata, Need, Place, call};
-use crate::node::keys::{Keyring, copies};
+use crate::node::keys::{Keyring, copies, table, withheld};
 use crate::node::replicas::{AttachReplica, ConfigureReplica, Demote, ForceDemotion, Options, ServeReplica};
 use crate::unary;
 use bytes::Bytes;
@@ -113,11 +113,12 @@ impl Source for Connection {
             let keyring = || self.keyring.upgrade().ok_or("the node is stopping");
             let known = stored.as_ref().and_then(|copy| keyring().ok()?.open_copy(copy));
             let known = known.filter(|copy| copy.cluster == self.remote.cluster());
-            let digest = known.as_ref().map(|copy| copies::digest(&copy.keys)).unwrap_or_default();
-            let message = api::ReplicateKeysRequest { bucket: self.bucket.clone(), digest }.encode_to_vec();
+            let message = keyring()?.request_copy(&self.bucket, known.as_ref()).encode_to_vec();
             let Some(reply) = self.ask(api::ReplicateKeysRequest::PATH, message).await? else { return Ok(None) };
             let reply = api::ReplicateKeysReply::decode(reply).map_err(|error| error.to_string())?;
             let keyring = keyring()?;
+            let unchanged = known.as_ref().filter(|_| reply.allowed).map(|copy| &copy.keys);
+            keyring.note_withheld(&self.bucket, reply.keys.as_ref().or(unchanged));
             let keys = match (reply.keys, &known) {
                 (Some(keys), _) => keys,
                 // A key may have been created and deleted since this bucket's last round, and be in another bucket's copy.
@@ -138,14 +139,22 @@ async fn list_buckets(_: api::ReplicateBucketsRequest, process: &Process) -> Res
 // Every round asks, so only an answer with secrets is logged.
 call!(api::ReplicateKeysRequest, Process, send_keys, |r| Need::Replicate(r.bucket.clone()).reading());
 async fn send_keys(r: api::ReplicateKeysRequest, process: &Process) -> Result<api::ReplicateKeysReply> {
-    if !matches!(&process.caller, Caller::Token(holder) if holder.copies_keys) {
-        return Ok(api::ReplicateKeysReply { allowed: false, keys: None });
+    let token = match &process.caller {
+        Caller::Token(holder) if holder.copies_keys => holder.id.0,
+        _ => return Ok(api::ReplicateKeysReply { allowed: false, keys: None }),
+    };
+    let cluster = process.cluster()?;
+    let keys = cluster.keyring.for_replicas(&r).await?;
+    let count = withheld::count(&keys);
+    if table::has_validity(&cluster.node) {
+        cluster.node.call(withheld::NoteWithheldKeys { token, count }).await?;
     }
-    let keys = process.cluster()?.keyring.for_replicas().await?;
     if copies::digest(&keys) == r.digest {
         return Ok(api::ReplicateKeysReply { allowed: true, keys: None });
     }
-    audit::Entry::begin(&process.caller, format!("copy the secrets of all S3 keys for the replica of {:?}", r.bucket)).end(Ok(None));
+
+    let but = if count > 0 { format!(", except {count} whose expiry or disabled state it cannot store") } else { String::new() };
+    audit::Entry::begin(&process.caller, format!("copy the secrets of all S3 keys for the replica of {:?}{but}", r.bucket)).end(Ok(None));
     Ok(api::ReplicateKeysReply { allowed: true, keys: Some(keys) })
 }
 

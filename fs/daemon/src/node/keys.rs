@@ -11,6 +11,9 @@ pub mod policy;
 mod portable;
 pub(crate) mod root;
 pub(crate) mod table;
+pub(crate) mod uses;
+pub mod validity;
+pub(crate) mod withheld;
 
 use super::{LocalNode, check_name};
 use crate::api::{self, Kind};
@@ -20,7 +23,8 @@ use anyhow::{Context, ensure};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::real::RealClock;
-use holdfast_objstore_proto::access::{AccessKey, KeyPolicy, Permissions, StoredKey};
+use holdfast_objstore_proto::access::{AccessKey, KeyPolicy, KeyRows, KeyValidity, Permissions, StoredKey, WholeKey};
+use holdfast_objstore_proto::cluster::Secret;
 use holdfast_objstore_s3::{KeyRecord, KeyStore};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -43,6 +47,7 @@ pub(crate) struct Keyring {
     leased: Mutex<HashMap<String, (Instant, Arc<KeyRecord>)>>,
     lookups: Semaphore,
     received: copies::Received,
+    uses: uses::UnstoredUses,
 }
 
 impl Keyring {
@@ -53,31 +58,47 @@ impl Keyring {
             leased: Mutex::default(),
             lookups: Semaphore::new(LOOKUPS_MAX),
             received: Default::default(),
+            uses: Default::default(),
         }
     }
 
     pub async fn list(&self) -> anyhow::Result<Vec<api::Key>> {
-        Ok(table::all_rows(&self.node).await?.into_iter().map(|(stored, policy)| describe(&stored.key, policy)).collect())
+        Ok(table::all(&self.node).await?.iter().map(|row| api::Key { last_used_ns: row.last_used_ns, ..describe(&row.key) }).collect())
     }
 
-    /// The list with the secrets.
+    /// The list with the secrets. It leaves out the links, which name inodes of this cluster.
     pub async fn reveal(&self) -> anyhow::Result<Vec<api::Key>> {
-        let with_secret = |(stored, policy): table::Row| {
-            Ok(api::Key { secret_key: Some(self.secret(&stored).context(sealing::LOST)?), ..describe(&stored.key, policy) })
+        let with_secret = |table::Row { key, .. }: table::Row| {
+            Ok(api::Key { secret_key: Some(self.secret(&key.rows.stored).context(sealing::LOST)?), ..describe(&key) })
         };
-        table::all_rows(&self.node).await?.into_iter().map(with_secret).collect()
+        table::all(&self.node).await?.into_iter().filter(|row| row.key.validity.link.is_none()).map(with_secret).collect()
     }
 
-    pub async fn create(&self, name: String, permissions: Permissions) -> anyhow::Result<api::Key> {
+    /// With a policy, the permissions must list no bucket.
+    pub async fn create(
+        &self,
+        name: String,
+        permissions: Permissions,
+        policy: Option<KeyPolicy>,
+        validity: KeyValidity,
+    ) -> anyhow::Result<api::Key> {
         let pair = format::new_keys();
-        let key = new_key(pair.access_key, &name, permissions)?;
-        self.store(key.clone(), &pair.secret_key, None).await?;
-        Ok(api::Key { secret_key: Some(pair.secret_key), ..describe(&key, None) })
+        let key = unsealed(new_key(pair.access_key, &name, permissions)?, policy, validity);
+        self.store(key.clone(), &pair.secret_key).await?;
+        Ok(api::Key { secret_key: Some(pair.secret_key), ..describe(&key) })
     }
 
-    async fn store(&self, key: AccessKey, secret: &str, policy: Option<KeyPolicy>) -> anyhow::Result<()> {
+    /// One command stores all rows, so the key never works without its validity.
+    async fn store(&self, mut new: WholeKey, secret: &str) -> anyhow::Result<()> {
         let sealed_secret = self.sealing_keys().await?.current.seal(secret.as_bytes());
-        match policy {
+        if !new.validity.is_unlimited() {
+            new.rows.stored.sealed_secret = Secret(sealed_secret);
+            ensure!(table::replace(&self.node, None, new).await?, Kind::Exists.because("a key with this id has just been created"));
+            return Ok(());
+        }
+
+        let key = new.rows.stored.key;
+        match new.rows.policy {
             Some(policy) => table::send(&self.node, table::StoreKeyWithPolicy { key, sealed_secret, policy }).await,
             None => table::send(&self.node, table::StoreKey { key, sealed_secret }).await,
         }
@@ -121,7 +142,7 @@ impl Keyring {
         let key = self.named(wanted).await?;
         table::send(&self.node, table::DeleteStoredKey { id: key.id.clone() }).await?;
         self.wait_for_gateways().await;
-        Ok(describe(&key, None))
+        Ok(describe_rights(&key, None))
     }
 
     async fn wait_for_gateways(&self) {
@@ -131,12 +152,13 @@ impl Keyring {
     }
 
     async fn fetch(&self, id: &str) -> anyhow::Result<Option<Arc<KeyRecord>>> {
-        let Some((stored, policy)) = table::get(&self.node, id).await? else { return Ok(None) };
+        let Some(table::Row { key, last_used_ns }) = table::get(&self.node, id).await? else { return Ok(None) };
+        let WholeKey { rows: KeyRows { stored, policy, .. }, validity } = key;
         let secret = self.secret(&stored);
         if secret.is_none() {
             tracing::warn!("the access key {id} is unusable: {}", sealing::LOST);
         }
-        Ok(secret.map(|secret| Arc::new(KeyRecord { key: stored.key, secret, policy })))
+        Ok(secret.map(|secret| Arc::new(KeyRecord { key: stored.key, secret, policy, validity, last_used_ns })))
     }
 
     async fn lease(&self, id: &str) -> anyhow::Result<Option<Arc<KeyRecord>>> {
@@ -169,6 +191,12 @@ impl KeyStore for Keyring {
         })
     }
 
+    fn note_use(&self, id: &str, hour_ns: u64) {
+        if table::has_validity(&self.node) {
+            self.uses.add(id, hour_ns);
+        }
+    }
+
     fn seal<'a>(&'a self, plaintext: &'a [u8]) -> BoxFuture<'a, Result<Vec<u8>, String>> {
         Box::pin(async move { self.sealing_keys().await.map(|keys| keys.current.seal(plaintext)).map_err(|e| format!("{e:#}")) })
     }
@@ -192,8 +220,17 @@ fn new_key(id: String, name: &str, permissions: Permissions) -> anyhow::Result<A
     Ok(AccessKey { id, name: name.trim().into(), created_ns: RealClock.wall_ns(), permissions })
 }
 
-fn describe(key: &AccessKey, policy: Option<KeyPolicy>) -> api::Key {
+/// A new key, whose secret [`Keyring::store`] adds.
+fn unsealed(key: AccessKey, policy: Option<KeyPolicy>, validity: KeyValidity) -> WholeKey {
+    WholeKey { rows: KeyRows { stored: StoredKey { key, sealed_secret: Secret::default() }, policy, changed_ns: 0 }, validity }
+}
+
+fn describe(WholeKey { rows, validity }: &WholeKey) -> api::Key {
+    api::Key { expires_ns: validity.expires_ns, disabled: validity.is_disabled, ..describe_rights(&rows.stored.key, rows.policy.clone()) }
+}
+
+fn describe_rights(key: &AccessKey, policy: Option<KeyPolicy>) -> api::Key {
     let AccessKey { id, name, created_ns, permissions: Permissions { read_only, buckets, uid, gid, umask } } = key.clone();
     let (buckets, umask) = (buckets.map(FromIterator::from_iter), umask.map(|umask| format!("{umask:03o}")));
-    api::Key { access_key: id, name, created_ns, read_only, buckets, uid, gid, umask, secret_key: None, policy: policy.map(Into::into) }
+    api::Key { access_key: id, name, created_ns, read_only, buckets, uid, gid, umask, policy: policy.map(Into::into), ..Default::default() }
 }

@@ -166,6 +166,7 @@ pub async fn cluster_wide(r: &LocalNode) -> Status {
         encryption::add_status(&mut status, r, &leading.service).await;
         super::replicas::add_status(&mut status, &leading.service);
         super::webhooks::add_status(&mut status, &leading.service);
+        status.verdict.add("", r.withheld_keys.conditions(&leading.service));
         rotation::add_status(&mut status, r, &leading.service);
         if let Some(member) = r.mode.member() {
             super::replicas::add_uncovered_buckets(&mut status, &leading.service, &member.map());

@@ -59,7 +59,8 @@ impl Backup {
     /// A line for each right that is in force after a restore. The current metadata may be unreadable, so unchanged rights are listed too.
     /// `known` is the map of the restoring node. If it is newer than the backup, its revocations stay in force.
     pub fn rights(&self, known: Option<&ClusterMap>, now_ns: u64) -> Vec<String> {
-        let mut lines: Vec<String> = self.rights.keys.iter().map(describe_key).collect();
+        let works = |key: &&AccessKey| self.rights.validities.get(&key.id).is_none_or(|validity| validity.refusal(now_ns).is_none());
+        let mut lines: Vec<String> = self.rights.keys.iter().filter(works).map(describe_key).collect();
         let map = [known, self.rights.map.as_ref()].into_iter().flatten().max_by_key(|map| map.version);
         for (id, token) in map.iter().flat_map(|map| &map.tokens) {
             if self.rights.tokens.contains(id) && token.expires_ns.is_none_or(|end| end > now_ns) {

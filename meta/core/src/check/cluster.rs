@@ -5,7 +5,7 @@ use crate::settings::cluster::UsableOsds;
 use crate::state::keys;
 use crate::state::record::BucketRecord;
 use crate::storage::reencoding::Reencoding;
-use holdfast_objstore_proto::access::{KeyPolicy, S3Settings, StoredKey};
+use holdfast_objstore_proto::access::{KeyPolicy, KeyValidity, S3Settings, StoredKey};
 use holdfast_objstore_proto::cluster::{ClusterMap, Secrets};
 use std::collections::BTreeMap;
 
@@ -22,6 +22,15 @@ pub(super) fn check(report: &mut Report) {
         report.expect(matches!(crate::access_key(report.kv, &id), Ok(Some(_))), || {
             format!("the deleted access key {id} has a time of change")
         });
+    }
+    for (id, validity) in report.all::<KeyValidity>(keys::KEY_VALIDITY) {
+        let id = String::from_utf8_lossy(&id);
+        report.expect(matches!(crate::access_key(report.kv, &id), Ok(Some(_))), || format!("the deleted access key {id} has a validity"));
+        report.expect(!validity.is_unlimited(), || format!("the access key {id} has an empty validity"));
+    }
+    for (id, _) in report.all::<crate::settings::access_keys::KeyUsed>(keys::KEY_USED) {
+        let id = String::from_utf8_lossy(&id);
+        report.expect(matches!(crate::access_key(report.kv, &id), Ok(Some(_))), || format!("the deleted access key {id} has a last use"));
     }
 
     report.all::<S3Settings>(keys::S3_SETTINGS);

@@ -2,7 +2,7 @@
 
 use crate::state::keys;
 use crate::state::record::{BucketRecord, Inode, decode};
-use holdfast_objstore_proto::access::AccessKey;
+use holdfast_objstore_proto::access::{AccessKey, KeyValidity};
 use holdfast_objstore_proto::cluster::{ClusterMap, Secrets, TokenId};
 use holdfast_objstore_proto::meta::{Name, ObjectInfo, Xattrs};
 use holdfast_objstore_proto::{BucketId, InodeId};
@@ -11,6 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Default)]
 pub struct Rights {
     pub keys: Vec<AccessKey>,
+    /// By the id of the key.
+    pub validities: BTreeMap<String, KeyValidity>,
     pub buckets: BTreeMap<BucketId, BucketRights>,
     pub map: Option<ClusterMap>,
     /// The tokens whose secret the backup can verify.
@@ -56,6 +58,9 @@ impl Rights {
             keys::INFO if is_shared(&decode(value).ok()?) => self.shared.push(inode_of(id)?),
             keys::XATTRS => self.buckets.get_mut(self.roots.get(&inode_of(id)?)?)?.attributes = decode(value).ok()?,
             keys::LIFECYCLE => self.buckets.get_mut(&bucket_of(id)?)?.has_lifecycle_rules = true,
+            keys::KEY_VALIDITY => {
+                self.validities.insert(String::from_utf8_lossy(id).into_owned(), decode(value).ok()?);
+            }
             keys::CLUSTER_MAP => self.map = decode(value).ok(),
             keys::CLUSTER_SECRETS => self.tokens = decode::<Secrets>(value).ok()?.token_hashes.into_keys().collect(),
             _ => {}

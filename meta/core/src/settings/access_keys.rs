@@ -1,4 +1,6 @@
-//! S3 access keys in the replicated state, with one row per key and one per identity policy. No session can read or change them.
+//! S3 access keys in the replicated state, with one row per key and further rows for what only some keys have.
+//!
+//! No session can read or change them.
 
 use crate::state::fail::{Done, invalid};
 use crate::state::feature::{Feature, Features};
@@ -7,7 +9,7 @@ use crate::state::record::{decode, encode, load};
 use crate::state::tx::Tx;
 use crate::{KvRead, StateError, format_level};
 use holdfast_objstore_base::level::FormatLevel;
-use holdfast_objstore_proto::access::{AccessKey, KeyPolicy, KeyRows, StoredKey};
+use holdfast_objstore_proto::access::{AccessKey, KeyPolicy, KeyRows, KeyValidity, StoredKey, WholeKey};
 use holdfast_objstore_proto::meta::{MetaError, Name, Reply};
 use serde::{Deserialize, Serialize};
 use std::ops::ControlFlow;
@@ -17,6 +19,23 @@ const ID_BYTES_MAX: usize = 128;
 /// When an operator last changed a key, in wall-clock nanoseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeyChanged(u64);
+
+/// The hour in which a key last signed a request, in wall-clock nanoseconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct KeyUsed(u64);
+
+pub fn whole_key(kv: &dyn KvRead, id: &str) -> Result<Option<WholeKey>, StateError> {
+    let Some(rows) = key_rows(kv, id)? else { return Ok(None) };
+    Ok(Some(WholeKey { rows, validity: key_validity(kv, id)? }))
+}
+
+pub fn key_validity(kv: &dyn KvRead, id: &str) -> Result<KeyValidity, StateError> {
+    Ok(load(kv, &keys::key_validity(id))?.unwrap_or_default())
+}
+
+pub fn key_last_used(kv: &dyn KvRead, id: &str) -> Result<Option<u64>, StateError> {
+    Ok(load(kv, &keys::key_used(id))?.map(|KeyUsed(ns)| ns))
+}
 
 pub fn key_rows(kv: &dyn KvRead, id: &str) -> Result<Option<KeyRows>, StateError> {
     let Some(stored) = access_key(kv, id)? else { return Ok(None) };
@@ -66,22 +85,63 @@ pub(crate) fn create(tx: &mut Tx, stored: &StoredKey, policy: Option<&KeyPolicy>
     Ok(Reply::Done)
 }
 
+/// Finds a key with a validity stale, because the sender has not seen that row.
 pub(crate) fn replace(tx: &mut Tx, old: Option<&KeyRows>, new: &KeyRows) -> Done<Reply> {
     format_level(tx)?.require(Feature::KeyChanges)?;
-    let id = &new.stored.key.id;
-    let current = key_rows(tx, id)?;
+    let whole = |rows: &KeyRows| WholeKey { rows: rows.clone(), validity: KeyValidity::default() };
+    swap(tx, old.map(whole).as_ref(), &whole(new))
+}
+
+pub(crate) fn replace_whole(tx: &mut Tx, old: Option<&WholeKey>, new: &WholeKey) -> Done<Reply> {
+    if format_level(tx)? < FormatLevel::V10 {
+        return invalid("a key that expires or is disabled needs format level 10; run `holdfast admin upgrade` first");
+    }
+    swap(tx, old, new)
+}
+
+fn swap(tx: &mut Tx, old: Option<&WholeKey>, new: &WholeKey) -> Done<Reply> {
+    let id = &new.rows.stored.key.id;
+    let current = whole_key(tx, id)?;
     if current.as_ref() != old && current.as_ref() != Some(new) {
         return Err(MetaError::Stale.into());
     }
-    delete(tx, id)?;
-    if new.changed_ns > 0 {
-        tx.put(keys::key_changed(id), encode(&KeyChanged(new.changed_ns)));
+
+    if let Some(current) = &current {
+        remove(tx, current);
     }
-    create(tx, &new.stored, new.policy.as_ref())
+    if new.rows.changed_ns > 0 {
+        tx.put(keys::key_changed(id), encode(&KeyChanged(new.rows.changed_ns)));
+    }
+    if !new.validity.is_unlimited() {
+        tx.put(keys::key_validity(id), encode(&new.validity));
+    }
+    create(tx, &new.rows.stored, new.rows.policy.as_ref())
+}
+
+/// Skips deleted keys, and never moves a time back.
+pub(crate) fn note_uses(tx: &mut Tx, uses: &[(String, u64)]) -> Done<Reply> {
+    if format_level(tx)? < FormatLevel::V10 {
+        return invalid("the last use of a key needs format level 10; run `holdfast admin upgrade` first");
+    }
+    for (id, hour_ns) in uses {
+        if access_key(tx, id)?.is_some() && key_last_used(tx, id)? < Some(*hour_ns) {
+            tx.put(keys::key_used(id), encode(&KeyUsed(*hour_ns)));
+        }
+    }
+    Ok(Reply::Done)
 }
 
 pub(crate) fn delete(tx: &mut Tx, id: &str) -> Done<Reply> {
-    let Some(rows) = key_rows(tx, id)? else { return Ok(Reply::Done) };
+    let Some(key) = whole_key(tx, id)? else { return Ok(Reply::Done) };
+    remove(tx, &key);
+    if key_last_used(tx, id)?.is_some() {
+        tx.delete(keys::key_used(id));
+    }
+    Ok(Reply::Done)
+}
+
+fn remove(tx: &mut Tx, WholeKey { rows, validity }: &WholeKey) {
+    let id = &rows.stored.key.id;
     tx.delete(keys::access_key(id));
     if rows.policy.is_some() {
         tx.delete(keys::key_policy(id));
@@ -89,7 +149,9 @@ pub(crate) fn delete(tx: &mut Tx, id: &str) -> Done<Reply> {
     if rows.changed_ns > 0 {
         tx.delete(keys::key_changed(id));
     }
-    Ok(Reply::Done)
+    if !validity.is_unlimited() {
+        tx.delete(keys::key_validity(id));
+    }
 }
 
 fn lists(key: &AccessKey, bucket: &[u8]) -> bool {

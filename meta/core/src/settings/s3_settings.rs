@@ -34,6 +34,8 @@ pub(crate) fn change(tx: &mut Tx, change: &S3Change) -> Done<Reply> {
     match change {
         S3Change::CreateKey(stored, policy) => return access_keys::create(tx, stored, Some(policy)),
         S3Change::ReplaceKey { old, new } => return access_keys::replace(tx, old.as_deref(), new),
+        S3Change::ReplaceWholeKey { old, new } => return access_keys::replace_whole(tx, old.as_deref(), new),
+        S3Change::NoteKeyUses(uses) => return access_keys::note_uses(tx, uses),
         S3Change::CopyKeys(bucket, copy) => return crate::commands::replication::store_copied_keys(tx, *bucket, copy.as_ref()),
         S3Change::NewBuckets(shape) => settings.new_buckets = *shape,
         S3Change::DisksEncrypted(declared) => settings.disks_encrypted = *declared,

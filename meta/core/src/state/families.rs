@@ -100,6 +100,8 @@ families! {
     0x7b KEY_CHANGED "key-changed" key_changed(name: &str) => access_keys::KeyChanged as "key change";
     0x7c COPIED_KEYS "copied-keys" copied_keys(bucket: BucketId) => proto::access::CopiedKeys as "copied keys";
     0x7d REPAIR_SHARE "repair-share" => u8 as "repair share";
+    0x7e KEY_VALIDITY "key-validity" key_validity(name: &str) => proto::access::KeyValidity as "key validity";
+    0x7f KEY_USED "key-used" key_used(name: &str) => access_keys::KeyUsed as "key use";
 
     0x80 DISK "disk" disk(osd: OsdId) => proto::disks::DiskRecord as "disk";
 

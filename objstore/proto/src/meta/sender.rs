@@ -54,6 +54,7 @@ impl Command {
             C::ChangeCodes(super::CodeChange::Follow(_)) => (Service, L::V10),
             C::SetRepairShare(_) | C::ChangeCodes(_) | C::Bucket(_) | C::Quota(_) => (Service, L::V9),
             C::Snapshot(_) | C::Hold(_) | C::History(_) | C::Events(_) => (Service, L::V9),
+            C::S3(crate::access::S3Change::ReplaceWholeKey { .. } | crate::access::S3Change::NoteKeyUses(_)) => (Service, L::V10),
             C::CreateAccessKey(_) | C::DeleteAccessKey { .. } | C::S3(_) => (Service, L::V9),
         }
     }

@@ -117,13 +117,22 @@ impl Authenticator {
         let claim = presigned_sts::Claim::parse(head, query, time::OffsetDateTime::now_utc().unix_timestamp())?;
 
         let caller = self.keys.claimed(claim.access_key, session_token(head, query)).await?;
-        if claim.is_signed_with(caller.secret_key()) { Ok((caller, claim.access_key)) } else { Err(s3_error!(SignatureDoesNotMatch)) }
+        if claim.is_signed_with(caller.secret_key()) {
+            Ok((self.proven(caller), claim.access_key))
+        } else {
+            Err(s3_error!(SignatureDoesNotMatch))
+        }
+    }
+
+    fn proven(&self, caller: Caller) -> Caller {
+        self.keys.note_use(&caller);
+        caller
     }
 
     async fn verify_v2(&self, head: &Parts, query: &Query<'_>) -> S3Result<Caller> {
         let claim = signature_v2::Claim::parse(head, query, time::OffsetDateTime::now_utc().unix_timestamp())?;
         let caller = self.keys.claimed(claim.access_key, session_token(head, query)).await?;
-        if claim.is_signed_with(caller.secret_key()) { Ok(caller) } else { Err(s3_error!(SignatureDoesNotMatch)) }
+        if claim.is_signed_with(caller.secret_key()) { Ok(self.proven(caller)) } else { Err(s3_error!(SignatureDoesNotMatch)) }
     }
 
     async fn verify_v4(&self, head: &Parts, query: &Query<'_>) -> Result<Caller, Box<Response<Body>>> {
@@ -148,7 +157,7 @@ impl Authenticator {
 
         let verdict = response::call(&verifier, for_verifier(head, head.method.clone())).await.map_err(refuse)?;
         if let Some(caller) = verdict.extensions().get::<Verified>().and(found.get()) {
-            return Ok(caller.clone());
+            return Ok(self.proven(caller.clone()));
         }
         if head.method != Method::HEAD {
             return Err(naming_the_host(verdict, &head.headers));
@@ -176,7 +185,7 @@ impl Authenticator {
                 (expected.as_bytes().ct_eq(signature.as_bytes()).into(), caller)
             }
         };
-        if matches { Ok(caller) } else { Err(s3_error!(SignatureDoesNotMatch)) }
+        if matches { Ok(self.proven(caller)) } else { Err(s3_error!(SignatureDoesNotMatch)) }
     }
 }
 

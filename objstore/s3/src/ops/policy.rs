@@ -29,7 +29,7 @@ pub async fn put(door: &Inner, r: S3Request<PutBucketPolicyInput>) -> S3Result<S
     }
     if let Some(keys) = r.extensions.get::<Keys>() {
         for id in policy.access_keys() {
-            match keys.find(id).await {
+            match keys.find_any(id).await {
                 Err(e) if *e.code() == S3ErrorCode::InvalidAccessKeyId => {
                     return Err(malformed(format!("no access key has the id {id:?}; see `holdfast key list`")));
                 }

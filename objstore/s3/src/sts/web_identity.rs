@@ -173,7 +173,9 @@ impl Keys {
         };
         let parent = match self.find(&loan.key).await {
             Ok(parent) if parent.is_root() => return Err(denied("it names the root key")),
-            Err(error) if *error.code() == S3ErrorCode::InvalidAccessKeyId => return Err(denied("no key has the id that it names")),
+            Err(error) if *error.code() == S3ErrorCode::InvalidAccessKeyId => {
+                return Err(denied("no key has the id that it names, or that key is expired or disabled"));
+            }
             found => found?,
         };
         parameters.check_policy(&parent)?;
@@ -184,13 +186,14 @@ impl Keys {
             tracing::info!("sign-in: ${{oidc:user}} allows {:?} nothing in the role {role}, because {why}", loan.subject);
         }
 
+        self.note_use(&parent);
         let (id, secret) = token::generate_pair();
         let claims = Claims {
             id,
             secret,
             parent: loan.key.clone(),
             parent_fingerprint: parent.fingerprint(),
-            expires_s: OffsetDateTime::now_utc().unix_timestamp() + parameters.seconds.min(loan.seconds_max),
+            expires_s: parent.end_of_session(parameters.seconds.min(loan.seconds_max)),
             signed_in: Some(loan.signed_in.clone()),
             policy: parameters.policy,
         };

@@ -8,8 +8,9 @@ use crate::search::operator::{propose, submit};
 use crate::search::plan::Values;
 use crate::search::run::Run;
 use holdfast_fs_node::Change;
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::Code;
-use holdfast_objstore_proto::access::{AccessKey, KeyPolicy, KeyRows, S3Change, StoredKey};
+use holdfast_objstore_proto::access::{AccessKey, KeyPolicy, KeyRows, KeyValidity, S3Change, StoredKey, WholeKey};
 use holdfast_objstore_proto::meta::{CodeChange, Command, Owner, Shape};
 use holdfast_objstore_proto::topology::{DeviceClass, TopologyChange};
 use std::time::Duration;
@@ -106,7 +107,17 @@ pub async fn configure(run: &Run, step: &Values) -> Result<(), Broken> {
             5 => {
                 let rows = |changed_ns| Box::new(KeyRows { stored: (*key).clone(), policy: Some(KeyPolicy::default()), changed_ns });
                 let replace = S3Change::ReplaceKey { old: Some(rows(0)), new: rows(1) };
-                vec![Command::S3(S3Change::CreateKey(key.clone(), KeyPolicy::default())), Command::S3(replace)]
+                let mut changes = vec![S3Change::CreateKey(key.clone(), KeyPolicy::default()), replace];
+                let mut deletion = None;
+                if leader.service.format_level()? >= FormatLevel::V10 {
+                    let whole = |validity| Box::new(WholeKey { rows: *rows(1), validity });
+                    let seed = step.get("seed");
+                    let new = whole(KeyValidity { expires_ns: Some(seed), is_disabled: seed.is_multiple_of(2), link: None });
+                    changes.push(S3Change::NoteKeyUses(vec![(key.key.id.clone(), seed)]));
+                    changes.push(S3Change::ReplaceWholeKey { old: Some(whole(KeyValidity::default())), new });
+                    deletion = seed.is_multiple_of(3).then(|| Command::DeleteAccessKey { id: key.key.id.clone() });
+                }
+                changes.into_iter().map(Command::S3).chain(deletion).collect()
             }
             6 => vec![Command::S3(S3Change::NewBuckets(Shape::Flat)), Command::S3(S3Change::DisksEncrypted(true))],
             7 => {

@@ -3,54 +3,69 @@
 use crate::input;
 use anyhow::{Context, bail, ensure};
 use holdfast_fs_daemon::api;
-use holdfast_fs_daemon::node::keys::policy;
+use holdfast_fs_daemon::node::keys::{policy, validity};
 use holdfast_fs_daemon::node::transfer::file::KeyEntry;
 use holdfast_fs_daemon::node::transfer::minio;
 use holdfast_objstore_host::credentials::{self, Credentials};
+use holdfast_objstore_proto::access::KeyValidity;
 use serde_json::{Map, Value};
 use std::path::Path;
 
 const RIGHTS: [&str; 3] = ["read_only", "buckets", "policy"];
-const TEMPORARY: &str = "it is temporary or expires, and an imported key would not";
+const TEMPORARY: &str = "it is temporary, and needs its session token";
+
+/// A key with the validity that its file states.
+type Imported = (api::ImportKeyRequest, KeyValidity);
 
 /// Reads an AWS credentials file or CSV, MinIO's JSON, or a key from `key create --json` or `cluster export`. `asked` holds the flags.
-pub fn import_request(path: &Path, asked: api::ImportKeyRequest) -> anyhow::Result<api::ImportKeyRequest> {
+pub fn import_request(path: &Path, asked: api::ImportKeyRequest) -> anyhow::Result<Imported> {
     let formats = "an AWS credentials file or CSV, MinIO's JSON, or the output of `key create --json`";
     request(&input::read_lossy(path)?, asked).with_context(|| format!("{} has no usable key (as {formats})", path.display()))
 }
 
-fn request(text: &str, asked: api::ImportKeyRequest) -> anyhow::Result<api::ImportKeyRequest> {
+/// The flags can end the key earlier than its file does, but not later.
+pub fn shortened(stated: &KeyValidity, asked: &api::SetKeyValidityRequest) -> anyhow::Result<KeyValidity> {
+    let expires_ns = asked.expires_ns.or(stated.expires_ns).filter(|_| !asked.never_expires);
+    let wanted = validity::checked(expires_ns, asked.disabled.unwrap_or(stated.is_disabled));
+    let advice = "leave them out, and run `holdfast key set` afterwards";
+    ensure!(wanted.within(stated) == wanted, "the flags keep the key valid for longer than the file does; {advice}");
+    Ok(wanted)
+}
+
+fn request(text: &str, asked: api::ImportKeyRequest) -> anyhow::Result<Imported> {
     let settings = asked.settings.clone().unwrap_or_default();
     let asks_for_all = settings.buckets.is_none() && asked.policy.is_none();
-    let pair = if text.trim_start().starts_with('{') {
+    let (pair, stated) = if text.trim_start().starts_with('{') {
         let members: Map<String, Value> = serde_json::from_str(text)?;
         if members.contains_key("access_key") && RIGHTS.iter().any(|name| members.contains_key(*name)) {
-            return narrowed(own_key(members)?, asked);
+            let (key, stated) = own_key(members)?;
+            return Ok((narrowed(key, asked)?, stated));
         }
         ensure!(!asks_for_all || !has_minio_policy(&members), "it has a policy in MinIO; state its rights with --policy or --bucket");
         foreign_pair(&members)?
     } else {
-        credentials::parse_csv(text).unwrap_or_else(|| profile_pair(text))?
+        (credentials::parse_csv(text).unwrap_or_else(|| profile_pair(text))?, KeyValidity::default())
     };
     if asks_for_all && !settings.read_only {
         eprintln!("note: the file states no rights, so the key gets all buckets; --policy, --bucket and --read-only limit a key");
     }
-    Ok(api::ImportKeyRequest { access_key: pair.access_key, secret_key: pair.secret_key, ..asked })
+    Ok((api::ImportKeyRequest { access_key: pair.access_key, secret_key: pair.secret_key, ..asked }, stated))
 }
 
 fn has_minio_policy(members: &Map<String, Value>) -> bool {
     ["policy", "sessionPolicy", "parentUser"].iter().any(|name| members.get(*name).is_some_and(|value| !value.is_null()))
 }
 
-fn foreign_pair(members: &Map<String, Value>) -> anyhow::Result<Credentials> {
+fn foreign_pair(members: &Map<String, Value>) -> anyhow::Result<(Credentials, KeyValidity)> {
     let field = |names: [&str; 2]| names.iter().find_map(|name| members.get(*name)?.as_str().filter(|value| !value.is_empty()));
     ensure!(field(["sessionToken", "session_token"]).is_none(), TEMPORARY);
-    ensure!(!field(["expiration", "expiry"]).is_some_and(minio::is_expiry), TEMPORARY);
-    ensure!(!matches!(field(["accountStatus", "userStatus"]), Some("off" | "disabled")), "it is disabled");
-    Ok(Credentials {
+    let expires_ns = minio::expiry(field(["expiration", "expiry"])).map_err(anyhow::Error::msg)?;
+    let is_disabled = matches!(field(["accountStatus", "userStatus"]), Some("off" | "disabled"));
+    let pair = Credentials {
         access_key: field(["accessKey", "access_key"]).context("no accessKey")?.into(),
         secret_key: field(["secretKey", "secret_key"]).context("no secretKey")?.into(),
-    })
+    };
+    Ok((pair, validity::checked(expires_ns, is_disabled)))
 }
 
 fn profile_pair(text: &str) -> anyhow::Result<Credentials> {
@@ -68,11 +83,17 @@ fn profile_pair(text: &str) -> anyhow::Result<Credentials> {
 }
 
 /// An unknown field is an error, because it may limit the key.
-fn own_key(mut members: Map<String, Value>) -> anyhow::Result<api::ImportKeyRequest> {
-    // `key create --json` differs from an export in these three fields.
+fn own_key(mut members: Map<String, Value>) -> anyhow::Result<Imported> {
+    // `key create --json` differs from an export in the fields below.
     // In an export, an entry without buckets has none.
     if members.remove("created_ns").is_some() && members.get("buckets").is_none_or(Value::is_null) {
         members.insert("buckets".into(), vec!["*"].into());
+    }
+    members.remove("last_used_ns");
+    if let Some(expires_ns) = members.remove("expires_ns") {
+        // jq may have rounded the number.
+        let seconds = (expires_ns.as_f64().context("expires_ns is not a number")? / 1e9).round() as u64;
+        members.insert("expires".into(), validity::time_text(seconds.saturating_mul(1_000_000_000)).into());
     }
     for (name, value) in members.get_mut("policy").and_then(Value::as_object_mut).into_iter().flatten() {
         if let Some(text) = value.as_str().filter(|_| name != "dialect") {

@@ -5,6 +5,7 @@ use holdfast_fs_daemon::api;
 use holdfast_fs_daemon::node::transfer::file::KeyEntry;
 use holdfast_fs_daemon::node::transfer::minio::{Conversion, DIALECT};
 use holdfast_objstore_base::text::shell_word;
+use holdfast_objstore_proto::access::KeyValidity;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Ids of keys.
@@ -14,6 +15,8 @@ pub struct Outdated {
     pub revoked: Vec<String>,
     /// Their policies have changed.
     pub replaced: BTreeSet<String>,
+    /// They end earlier in MinIO, or are disabled there.
+    pub shortened: BTreeMap<String, KeyValidity>,
 }
 
 /// Adds a note or an obstacle for each key that it cannot safely change.
@@ -25,13 +28,27 @@ pub async fn find(client: &mut Client, conversion: &mut Conversion) -> anyhow::R
     }
 
     let mut existing = BTreeMap::new();
-    for key in client.call(api::RevealKeysRequest {}).await?.keys {
+    for key in client.call(api::RevealKeysRequest { knows_validity: true }).await?.keys {
         existing.insert(key.access_key.clone(), KeyEntry::of(key)?);
     }
 
-    for key in &conversion.settings.keys {
+    for key in &mut conversion.settings.keys {
         let Some(old) = existing.remove(&key.access_key) else { continue };
-        if is_imported(&old, &key.name) && old.secret_key == key.secret_key && old.policy != key.policy {
+        if !is_imported(&old, &key.name) || old.secret_key != key.secret_key {
+            continue;
+        }
+
+        // An administrator may have ended the key here, so an import never prolongs it.
+        let (here, there) = (old.validity()?, key.validity()?);
+        let both = here.within(&there);
+        key.set_validity(&both);
+        if both != there {
+            conversion.notes.push(format!("key {} ends earlier here, or is disabled; `holdfast key set` changes that", key.access_key));
+        }
+        if both != here {
+            outdated.shortened.insert(old.access_key.clone(), both);
+        }
+        if old.policy != key.policy {
             outdated.replaced.insert(old.access_key);
         }
     }

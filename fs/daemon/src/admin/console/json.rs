@@ -35,6 +35,7 @@ pub static METHODS: &[Method] = &[
     of::<api::ListKeysRequest>(),
     of::<api::CreateKeyRequest>(),
     of::<api::ImportKeyRequest>(),
+    of::<api::ImportKeyWithValidityRequest>(),
     of::<api::DeleteKeyRequest>(),
 ];
 

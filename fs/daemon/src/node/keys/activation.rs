@@ -5,11 +5,11 @@
 
 use super::copies::{DropCopiedKeys, OpenCopy};
 use super::portable::PortableKey;
-use super::{Keyring, describe, table};
+use super::{Keyring, describe, table, withheld};
 use crate::api;
 use anyhow::{Context, anyhow, ensure};
 use holdfast_objstore_host::credentials::Credentials;
-use holdfast_objstore_proto::access::KeyRows;
+use holdfast_objstore_proto::access::WholeKey;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Promoted buckets, each with its name at the source.
@@ -59,10 +59,14 @@ impl Keyring {
         names: &Names,
         report: &mut api::ActivatedKeys,
     ) -> anyhow::Result<()> {
-        let existing = table::all_changeable(&self.node).await?.into_iter();
-        let mut existing: BTreeMap<String, KeyRows> = existing.map(|rows| (rows.stored.key.id.clone(), rows)).collect();
+        let existing = table::all(&self.node).await?.into_iter();
+        let mut existing: BTreeMap<String, WholeKey> = existing.map(|row| (row.key.rows.stored.key.id.clone(), row.key)).collect();
         for key in copy.keys {
             let id = key.access_key.clone();
+            if withheld::is_placeholder(&key) {
+                report.warnings.push(format!("the key {id:.128} is left out: this cluster was below format level 10 at the last sync"));
+                continue;
+            }
             let old = existing.remove(&id);
 
             let new = match self.plan(key, old.clone(), exposed, names, &mut report.warnings).await {
@@ -75,11 +79,11 @@ impl Keyring {
             };
 
             let listed = if old.is_some() { &mut report.changed } else { &mut report.created };
-            listed.push(describe(&new.stored.key, new.policy.clone()));
-            ensure!(table::send(&self.node, table::ReplaceStoredKey { old, new }).await?, "the key {id} has just been changed");
+            listed.push(describe(&new));
+            ensure!(table::replace(&self.node, old, new).await?, "the key {id} has just been changed");
         }
 
-        report.only_here.extend(existing.into_values().map(|rows| describe(&rows.stored.key, rows.policy)));
+        report.only_here.extend(existing.values().filter(|key| key.validity.link.is_none()).map(describe));
         Ok(())
     }
 
@@ -87,15 +91,15 @@ impl Keyring {
     async fn plan(
         &self,
         copied: api::SourceKey,
-        old: Option<KeyRows>,
+        old: Option<WholeKey>,
         exposed: &BTreeSet<String>,
         names: &Names,
         warnings: &mut Vec<String>,
-    ) -> anyhow::Result<Option<KeyRows>> {
+    ) -> anyhow::Result<Option<WholeKey>> {
         self.check_pair(&Credentials { access_key: copied.access_key.clone(), secret_key: copied.secret_key.clone() }).await?;
         let copied = PortableKey::try_from(copied)?;
-        let open = |rows: KeyRows| self.secret(&rows.stored).map(|secret| PortableKey::of(rows, secret)).context("it is unusable here");
-        let was_exposed = old.as_ref().is_some_and(|rows| self.predates_rotation(&rows.stored.sealed_secret.0));
+        let open = |key: WholeKey| self.secret(&key.rows.stored).map(|secret| PortableKey::of(key, secret)).context("it is unusable here");
+        let was_exposed = old.as_ref().is_some_and(|key| self.predates_rotation(&key.rows.stored.sealed_secret.0));
         let local = old.map(open).transpose()?;
         let (merged, warning) = merge(&copied, local.as_ref(), names);
         warnings.extend(warning.map(|warning| format!("the key {} {warning}", copied.key.id)));
@@ -128,7 +132,10 @@ fn merge(copied: &PortableKey, local: Option<&PortableKey>, names: &Names) -> (P
         return (local.clone(), Some(OTHER_KEY));
     }
     let works_alike = |key: &PortableKey| {
-        key.secret == limited.secret && key.has_rights_of(&limited) && names.keys().all(|name| key.covers(name) == limited.covers(name))
+        key.secret == limited.secret
+            && key.validity == limited.validity
+            && key.has_rights_of(&limited)
+            && names.keys().all(|name| key.covers(name) == limited.covers(name))
     };
     if local.changed_ns > copied.changed_ns {
         return (local.clone(), (!works_alike(local)).then_some(CHANGED_HERE));
@@ -141,7 +148,12 @@ fn merge(copied: &PortableKey, local: Option<&PortableKey>, names: &Names) -> (P
 /// `limited` is at least as new as `local`, and covers only promoted buckets.
 fn update(local: &PortableKey, limited: &PortableKey, names: &Names) -> PortableKey {
     let mut merged = PortableKey { secret: limited.secret.clone(), changed_ns: limited.changed_ns, ..local.clone() };
+    // An earlier end applies to all buckets. A later one would revive the key in buckets that were not promoted.
+    merged.validity = local.validity.within(&limited.validity);
     let Some(mut buckets) = local.key.permissions.buckets.clone() else { return merged };
+    if limited.changed_ns > local.changed_ns && buckets.iter().all(|bucket| names.contains_key(bucket)) {
+        merged.validity = limited.validity.clone();
+    }
     // An unchanged key may lack a bucket only because the other site promoted that one without its keys.
     if limited.changed_ns > local.changed_ns {
         buckets.retain(|bucket| !names.contains_key(bucket));
@@ -168,7 +180,17 @@ mod tests {
     fn key(buckets: &str, secret: &str, changed_ns: u64) -> PortableKey {
         let buckets = (buckets != "*").then(|| buckets.split_whitespace().map(String::from).collect());
         let key = AccessKey { id: "app".into(), permissions: Permissions { buckets, ..Permissions::default() }, ..AccessKey::default() };
-        PortableKey { key, secret: secret.into(), policy: None, changed_ns }
+        PortableKey { key, secret: secret.into(), policy: None, changed_ns, validity: Default::default() }
+    }
+
+    fn disabled(mut key: PortableKey) -> PortableKey {
+        key.validity.is_disabled = true;
+        key
+    }
+
+    fn until(expires_ns: u64, mut key: PortableKey) -> PortableKey {
+        key.validity.expires_ns = Some(expires_ns);
+        key
     }
 
     fn read_only(mut key: PortableKey) -> PortableKey {
@@ -198,6 +220,11 @@ mod tests {
             (read_only(key("home", "s", 2)), Some(key("home", "s", 1)), read_only(key("home", "s", 2)), None),
             (key("home", "s", 2), Some(read_only(key("own", "s", 1))), read_only(key("own", "s", 2)), Some(OTHER_RIGHTS)),
             (read_only(key("home", "s", 2)), Some(key("home own", "s", 1)), key("own", "s", 2), Some(OTHER_RIGHTS)),
+            (until(5, disabled(key("home", "s", 0))), None, until(5, disabled(key("home", "s", 0))), None),
+            (disabled(key("home work", "s", 2)), Some(key("*", "s", 1)), disabled(key("*", "s", 2)), None),
+            (until(9, key("home", "s", 2)), Some(until(5, disabled(key("home", "s", 1)))), until(9, key("home", "s", 2)), None),
+            (key("home", "s", 2), Some(until(5, key("home own", "s", 1))), until(5, key("home own", "s", 2)), Some(OTHER_RIGHTS)),
+            (key("home", "s", 1), Some(disabled(key("home", "s", 2))), disabled(key("home", "s", 2)), Some(CHANGED_HERE)),
         ];
         for (index, (copied, local, expected, warning)) in cases.into_iter().enumerate() {
             let merged = merge(&copied, local.as_ref(), &names);
@@ -211,7 +238,7 @@ mod tests {
         for buckets in ["*", "", "home shared"] {
             let portable = with_policy(key(buckets, "s", 0));
             let rows = portable.clone().into_rows(&SealingKey::generate()).unwrap();
-            assert_eq!(rows.stored.key.permissions.buckets, Some(BTreeSet::new()));
+            assert_eq!(rows.rows.stored.key.permissions.buckets, Some(BTreeSet::new()));
             assert!(PortableKey::of(rows, "s".into()) == portable, "{buckets}");
         }
     }

@@ -1,37 +1,43 @@
 //! `holdfast key set`. One command replaces the key, so no request finds it missing or half changed.
 
-use super::{Keyring, describe, new_key, permissions, table};
+use super::{Keyring, describe, new_key, permissions, table, validity};
 use crate::api::{self, Kind};
 use crate::storage::format;
 use anyhow::bail;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::real::RealClock;
-use holdfast_objstore_proto::access::{KeyPolicy, KeyRows};
+use holdfast_objstore_proto::access::{KeyPolicy, KeyRows, KeyValidity, WholeKey};
 use holdfast_objstore_proto::cluster::Secret;
 
 /// Each failed attempt means that another change of the same key has succeeded.
 const ATTEMPTS_MAX: usize = 8;
 
 impl Keyring {
-    pub async fn set(&self, request: api::SetKeyRequest) -> anyhow::Result<api::Key> {
-        let id = self.named(request.key.trim()).await?.id;
-        let secret_key = request.new_secret.then(|| format::new_keys().secret_key);
+    pub async fn set(&self, request: api::SetKeyValidityRequest) -> anyhow::Result<api::Key> {
+        let change = request.change.clone().unwrap_or_default();
+        let id = self.named(change.key.trim()).await?.id;
+        let secret_key = change.new_secret.then(|| format::new_keys().secret_key);
         for _ in 0..ATTEMPTS_MAX {
-            let old = table::send(&self.node, table::GetChangeableKeys { ids: vec![id.clone()] }).await?.pop();
-            let old = old.ok_or_else(|| Kind::NotFound.because(format!("the key {id} has just been deleted")))?;
-            let mut new = with_rights(&old, &request)?;
+            let old = table::rows(&self.node, vec![id.clone()]).await?.pop();
+            let old = old.ok_or_else(|| Kind::NotFound.because(format!("the key {id} has just been deleted")))?.key;
+            let mut new = WholeKey { rows: with_rights(&old.rows, &change)?, validity: with_validity(&old.validity, &request) };
             if let Some(secret) = &secret_key {
-                new.stored.sealed_secret = Secret(self.sealing_keys().await?.current.seal(secret.as_bytes()));
+                new.rows.stored.sealed_secret = Secret(self.sealing_keys().await?.current.seal(secret.as_bytes()));
             }
             // The former time may come from the clock of another site.
-            new.changed_ns = RealClock.wall_ns().max(old.changed_ns.saturating_add(1));
-            if table::send(&self.node, table::ReplaceStoredKey { old: Some(old), new: new.clone() }).await? {
+            new.rows.changed_ns = RealClock.wall_ns().max(old.rows.changed_ns.saturating_add(1));
+            if table::replace(&self.node, Some(old), new.clone()).await? {
                 self.wait_for_gateways().await;
-                return Ok(api::Key { secret_key, ..describe(&new.stored.key, new.policy) });
+                return Ok(api::Key { secret_key, ..describe(&new) });
             }
         }
         bail!(Kind::Unavailable.because(format!("others keep changing the key {id}; try again")))
     }
+}
+
+fn with_validity(old: &KeyValidity, request: &api::SetKeyValidityRequest) -> KeyValidity {
+    let expires_ns = request.expires_ns.map(validity::whole_seconds).or(old.expires_ns).filter(|_| !request.never_expires);
+    KeyValidity { expires_ns, is_disabled: request.disabled.unwrap_or(old.is_disabled), link: old.link.clone() }
 }
 
 /// The result passes the checks of a new key.

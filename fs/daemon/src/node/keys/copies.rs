@@ -7,7 +7,7 @@
 //! The first line keeps a copy from passing for another sealed value. Nothing in a copy is checked before its activation.
 
 use super::portable::PortableKey;
-use super::{Keyring, table};
+use super::{Keyring, table, withheld};
 use crate::api::{self, Result};
 use crate::node::buckets::name;
 use crate::node::call::{Metadata, internal_call};
@@ -53,7 +53,7 @@ impl OpenCopy {
         let keys = api::SourceKeys::decode(messages).ok()?;
 
         let exposed = match sealing.needs_retired(&copy.sealed.0) {
-            true => keys.keys.iter().map(|key| key.access_key.clone()).collect(),
+            true => keys.keys.iter().filter(|key| !withheld::is_placeholder(key)).map(|key| key.access_key.clone()).collect(),
             false => Exposed::decode(messages).ok()?.ids.into_iter().collect(),
         };
         Some(OpenCopy { cluster: u128::from_be_bytes(*cluster), keys, received_ns: copy.received_ns, exposed })
@@ -82,15 +82,28 @@ fn check_size(keys: &api::SourceKeys) -> anyhow::Result<()> {
 }
 
 impl Keyring {
-    /// Leaves out the keys that a lost sealing key has made unusable.
-    pub async fn for_replicas(&self) -> anyhow::Result<api::SourceKeys> {
+    /// Leaves out the keys that a lost sealing key has made unusable, and the links, which name inodes of this cluster.
+    pub async fn for_replicas(&self, request: &api::ReplicateKeysRequest) -> anyhow::Result<api::SourceKeys> {
         let mut keys = api::SourceKeys::default();
-        for rows in table::all_changeable(&self.node).await? {
-            if let Some(secret) = self.secret(&rows.stored) {
-                keys.keys.push(PortableKey::of(rows, secret).into());
+        for table::Row { key, .. } in table::all(&self.node).await?.into_iter().filter(|row| row.key.validity.link.is_none()) {
+            if !key.validity.is_unlimited() && !request.knows_validity {
+                keys.keys.push(withheld::placeholder(&key.rows.stored.key.id));
+            } else if let Some(secret) = self.secret(&key.rows.stored) {
+                keys.keys.push(PortableKey::of(key, secret).into());
             }
         }
         check_size(&keys).map(|()| keys)
+    }
+
+    /// Below level 10, an older release could still read the copy, and would drop the validity.
+    pub fn request_copy(&self, bucket: &str, known: Option<&OpenCopy>) -> api::ReplicateKeysRequest {
+        let digest = known.map(|copy| digest(&copy.keys)).unwrap_or_default();
+        api::ReplicateKeysRequest { bucket: bucket.into(), digest, knows_validity: table::has_validity(&self.node) }
+    }
+
+    /// `keys` are those that the source has now, if it sends any.
+    pub fn note_withheld(&self, source_bucket: &str, keys: Option<&api::SourceKeys>) {
+        self.node.withheld_keys.note_received(source_bucket, keys.map_or(0, withheld::count));
     }
 
     pub async fn seal_copy(&self, cluster: u128, keys: &api::SourceKeys, previous: Option<&OpenCopy>) -> anyhow::Result<CopiedKeys> {
@@ -105,7 +118,7 @@ impl Keyring {
         if received.get(&cluster).is_none_or(|(latest, _)| *latest != digest) {
             received.insert(cluster, (digest, received_ns));
         }
-        Ok(CopiedKeys { sealed, count: keys.keys.len() as u32, received_ns })
+        Ok(CopiedKeys { sealed, count: (keys.keys.len() - withheld::count(keys)) as u32, received_ns })
     }
 
     /// Whether no bucket has a younger copy with other keys. An activation takes the youngest copy.

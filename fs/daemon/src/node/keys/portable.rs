@@ -3,9 +3,9 @@
 //! A promotion limits a key to some buckets. For a key with a policy, the limit is stored as one more statement of that policy.
 //! In this form the policy lacks the statement, and `key.permissions.buckets` has the limit for both kinds of keys.
 
-use super::{new_key, permissions};
+use super::{new_key, permissions, validity};
 use crate::api;
-use holdfast_objstore_proto::access::{AccessKey, KeyPolicy, KeyRows, Permissions, StoredKey};
+use holdfast_objstore_proto::access::{AccessKey, KeyPolicy, KeyRows, KeyValidity, Permissions, StoredKey, WholeKey};
 use holdfast_objstore_proto::cluster::Secret;
 use holdfast_objstore_rpc::seal::SealingKey;
 use holdfast_objstore_s3::identity;
@@ -21,27 +21,29 @@ pub(super) struct PortableKey {
     pub secret: String,
     pub policy: Option<KeyPolicy>,
     pub changed_ns: u64,
+    pub validity: KeyValidity,
 }
 
 impl PortableKey {
-    pub fn of(rows: KeyRows, secret: String) -> PortableKey {
+    pub fn of(WholeKey { rows, validity }: WholeKey, secret: String) -> PortableKey {
         let mut key = rows.stored.key;
         let mut policy = rows.policy;
         if let Some(policy) = &mut policy {
             key.permissions.buckets = take_limit(policy);
         }
-        PortableKey { key, secret, policy, changed_ns: rows.changed_ns }
+        PortableKey { key, secret, policy, changed_ns: rows.changed_ns, validity }
     }
 
     /// Fails if the limit makes the policy too long.
-    pub fn into_rows(self, sealing: &SealingKey) -> Result<KeyRows, String> {
-        let PortableKey { mut key, secret, mut policy, changed_ns } = self;
+    pub fn into_rows(self, sealing: &SealingKey) -> Result<WholeKey, String> {
+        let PortableKey { mut key, secret, mut policy, changed_ns, validity } = self;
         if let Some(policy) = &mut policy
             && let Some(buckets) = key.permissions.buckets.replace(BTreeSet::new())
         {
             add_limit(policy, &buckets)?;
         }
-        Ok(KeyRows { stored: StoredKey { key, sealed_secret: Secret(sealing.seal(secret.as_bytes())) }, policy, changed_ns })
+        let stored = StoredKey { key, sealed_secret: Secret(sealing.seal(secret.as_bytes())) };
+        Ok(WholeKey { rows: KeyRows { stored, policy, changed_ns }, validity })
     }
 
     pub fn covers(&self, bucket: &str) -> bool {
@@ -60,11 +62,20 @@ impl PortableKey {
 }
 
 impl From<PortableKey> for api::SourceKey {
-    fn from(PortableKey { key, secret, policy, changed_ns }: PortableKey) -> Self {
+    fn from(PortableKey { key, secret, policy, changed_ns, validity }: PortableKey) -> Self {
         let Permissions { read_only, buckets, uid, gid, umask } = key.permissions;
         let settings = api::CreateKeyRequest { name: key.name, read_only, buckets: buckets.map(FromIterator::from_iter), uid, gid, umask };
         let policy = policy.map(Into::into);
-        Self { access_key: key.id, secret_key: secret, settings: Some(settings), policy, created_ns: key.created_ns, changed_ns }
+        Self {
+            access_key: key.id,
+            secret_key: secret,
+            settings: Some(settings),
+            policy,
+            created_ns: key.created_ns,
+            changed_ns,
+            expires_ns: validity.expires_ns,
+            disabled: validity.is_disabled,
+        }
     }
 }
 
@@ -76,7 +87,8 @@ impl TryFrom<api::SourceKey> for PortableKey {
         let settings = given.settings.ok_or_else(|| anyhow::anyhow!("it states no rights"))?;
         let key = AccessKey { created_ns: given.created_ns, ..new_key(given.access_key, &settings.name, permissions(&settings)?)? };
         let policy = given.policy.map(KeyPolicy::try_from).transpose()?;
-        Ok(PortableKey { key, secret: given.secret_key, policy, changed_ns: given.changed_ns })
+        let validity = validity::checked(given.expires_ns, given.disabled);
+        Ok(PortableKey { key, secret: given.secret_key, policy, changed_ns: given.changed_ns, validity })
     }
 }
 

@@ -1,13 +1,15 @@
 //! The settings file of `holdfast cluster export`. People edit it, so an unknown or repeated name is an error.
 //!
-//! It holds no time and no id of the cluster, so equal settings give equal files.
+//! It holds no time of an event and no id of the cluster, so equal settings give equal files.
 
 use crate::api;
 use crate::node::buckets;
+use crate::node::keys::validity;
 use crate::node::owner_quotas::INVALID_OWNER;
 use anyhow::{Context, ensure};
 use holdfast_meta_core::limits::SCHEDULED_SNAPSHOTS_MAX;
 use holdfast_objstore_base::units::parse_size;
+use holdfast_objstore_proto::access::KeyValidity;
 use holdfast_objstore_proto::meta::{Limits, QuotaOwner, Shape, UNLIMITED};
 use holdfast_objstore_s3::{BucketSettings, PolicyJson};
 use serde::de::Error;
@@ -107,6 +109,11 @@ pub struct KeyEntry {
     /// In octal digits.
     pub umask: Option<String>,
     pub policy: Option<PolicyEntry>,
+    /// A date, with or without a time. An older release refuses a file with this field or the next, so it cannot revive the key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expires: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub disabled: bool,
 }
 
 #[derive(PartialEq, Serialize, Deserialize)]
@@ -220,7 +227,7 @@ impl QuotaEntry {
 
 impl KeyEntry {
     pub fn of(key: api::Key) -> anyhow::Result<Self> {
-        let api::Key { access_key, secret_key, name, read_only, buckets, uid, gid, umask, policy, created_ns: _ } = key;
+        let api::Key { access_key, secret_key, name, read_only, buckets, uid, gid, umask, policy, expires_ns, disabled, .. } = key;
         let entry = |api::KeyPolicy { dialect, document, boundary }| {
             Ok::<_, String>(PolicyEntry {
                 dialect,
@@ -229,11 +236,22 @@ impl KeyEntry {
             })
         };
         let (buckets, policy) = (buckets.map_or(vec!["*".into()], |listed| listed.names), policy.map(entry).transpose());
-        Ok(Self { access_key, secret_key, name, read_only, buckets, uid, gid, umask, policy: policy.map_err(anyhow::Error::msg)? })
+        let (policy, expires) = (policy.map_err(anyhow::Error::msg)?, expires_ns.map(validity::time_text));
+        Ok(Self { access_key, secret_key, name, read_only, buckets, uid, gid, umask, policy, expires, disabled })
+    }
+
+    pub fn validity(&self) -> anyhow::Result<KeyValidity> {
+        let parse = |text: &str| validity::parse_time(text).context("expires is not a time such as 2027-06-30 or 2027-06-30T18:00:00Z");
+        Ok(validity::checked(self.expires.as_deref().map(parse).transpose()?, self.disabled))
+    }
+
+    pub fn set_validity(&mut self, validity: &KeyValidity) {
+        self.expires = validity.expires_ns.map(validity::time_text);
+        self.disabled = validity.is_disabled;
     }
 
     /// `None` without a secret.
-    pub fn request(&self) -> anyhow::Result<Option<api::ImportKeyRequest>> {
+    pub fn request(&self) -> anyhow::Result<Option<(api::ImportKeyRequest, KeyValidity)>> {
         let Some(secret_key) = self.secret_key.clone() else { return Ok(None) };
         let settings = api::CreateKeyRequest {
             name: self.name.clone(),
@@ -248,13 +266,9 @@ impl KeyEntry {
             document: document.to_string(),
             boundary: boundary.as_ref().map(PolicyJson::to_string),
         });
-        Ok(Some(api::ImportKeyRequest {
-            settings: Some(settings),
-            access_key: self.access_key.clone(),
-            secret_key,
-            policy,
-            dry_run: false,
-        }))
+        let key =
+            api::ImportKeyRequest { settings: Some(settings), access_key: self.access_key.clone(), secret_key, policy, dry_run: false };
+        Ok(Some((key, self.validity()?)))
     }
 }
 

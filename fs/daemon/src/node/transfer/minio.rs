@@ -3,6 +3,7 @@
 //! No key gets a right that it lacks in MinIO. Whatever is left out gets a note.
 
 use super::file::{BucketEntry, KeyEntry, PolicyEntry, QuotaEntry, SettingsFile, VERSION};
+use crate::node::keys::validity;
 use anyhow::{Context, ensure};
 use holdfast_objstore_s3::minio_policy::{self, Holder};
 use holdfast_objstore_s3::{BucketSettings, PolicyJson};
@@ -33,7 +34,7 @@ pub struct Withheld {
     pub access_key: String,
     pub secret_key: String,
     pub user: String,
-    /// MinIO refuses the key, or will do so at its expiry.
+    /// MinIO refuses the key.
     pub is_revoked: bool,
 }
 
@@ -80,25 +81,31 @@ impl Conversion {
             let user = account.parent.as_ref().unwrap_or(id);
 
             let revocation = identities.revocation(account, user);
+            let mut notes = Vec::new();
+            let policy = identities.policy(account, user, &mut notes);
             let unknown = (!identities.users.contains_key(user) && root_user != Some(user.as_str()))
                 .then(|| format!("its user {user} is not in the export; if that is the root user, name it with --minio-root-user"));
-            if let Some(why) = revocation.map(String::from).or(unknown) {
+            // Nobody needs a disabled key now, so its policy must not stop the import.
+            let unfit = revocation.zip(policy.as_ref().err()).map(|(revocation, why)| format!("{revocation}, and {why}"));
+            if let Some(why) = unknown.or(unfit) {
                 self.notes.push(format!("key {id} stays behind, because {why}"));
                 let secret_key = account.secret_key.clone();
                 withheld.push(Withheld { access_key: id.clone(), secret_key, user: user.clone(), is_revoked: revocation.is_some() });
                 continue;
             }
 
-            let mut notes = Vec::new();
-            match identities.policy(account, user, &mut notes) {
-                Ok(policy) => self.settings.keys.push(KeyEntry {
+            self.notes.extend(revocation.map(|why| format!("key {id} is disabled, because {why}")));
+            match (policy, expiry(account.expiration.as_deref())) {
+                (Ok(policy), Ok(expires_ns)) => self.settings.keys.push(KeyEntry {
                     access_key: id.clone(),
                     secret_key: Some(account.secret_key.clone()),
                     name: user.clone(),
                     policy: Some(policy),
+                    expires: expires_ns.map(validity::time_text),
+                    disabled: revocation.is_some(),
                     ..KeyEntry::default()
                 }),
-                Err(why) => self.obstacles.push(format!("key {id}: {why}")),
+                (Err(why), _) | (_, Err(why)) => self.obstacles.push(format!("key {id}: {why}")),
             }
             self.notes.extend(BTreeSet::from_iter(notes).iter().map(|note| format!("key {id}: {note}")));
         }
@@ -172,10 +179,8 @@ impl<'a> Identities<'a> {
         if self.groups_of(user).iter().any(|(_, group)| !is_enabled(&group.status)) {
             return Some("its user is in a disabled group");
         }
-        if !is_enabled(&account.status) || self.users.get(user).is_some_and(|user| !is_enabled(&user.status)) {
-            return Some("it or its user is disabled");
-        }
-        account.expiration.as_deref().is_some_and(is_expiry).then_some("it has an expiry")
+        let is_disabled = !is_enabled(&account.status) || self.users.get(user).is_some_and(|user| !is_enabled(&user.status));
+        is_disabled.then_some("it or its user is disabled")
     }
 
     fn policy(&self, account: &Account, user: &str, notes: &mut Vec<String>) -> Result<PolicyEntry, String> {
@@ -210,8 +215,10 @@ fn is_enabled(status: &str) -> bool {
 }
 
 /// MinIO writes the start of its calendar, or of 1970, for a key that does not expire.
-pub fn is_expiry(time: &str) -> bool {
-    !time.starts_with("1970-") && !time.starts_with("0001-")
+pub fn expiry(time: Option<&str>) -> Result<Option<u64>, String> {
+    let Some(time) = time else { return Ok(None) };
+    let wall_ns = validity::parse_time(time).ok_or_else(|| format!("its expiry {time:.40} is not a time"))?;
+    Ok(Some(wall_ns).filter(|wall_ns| *wall_ns > 0))
 }
 
 /// Whether an access key has all rights of its user. A policy with a version and no statement allows nothing.
