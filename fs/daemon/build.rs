@@ -26,6 +26,12 @@ fn main() -> std::io::Result<()> {
     for field in ["FileVersion.nearest", "FileVersion.reason", "Bucket.versions", "Quota.versions"] {
         config.field_attribute(format!(".{API}.{field}"), r#"#[serde(skip_serializing_if = "Option::is_none")]"#);
     }
+    for field in ["Event.caller", "FileVersion.caller"] {
+        config.field_attribute(format!(".{API}.{field}"), r#"#[serde(skip_serializing_if = "Option::is_none")]"#);
+    }
+    for field in ["uid", "key", "signed_in", "host", "token", "token_name"] {
+        config.field_attribute(format!(".{API}.ChangeCaller.{field}"), r#"#[serde(skip_serializing_if = "Option::is_none")]"#);
+    }
     config.field_attribute(format!(".{API}.Bucket.marks"), r#"#[serde(skip_serializing_if = "Vec::is_empty")]"#);
     // An older `key create --import` refuses these fields, so only the keys that need them have them.
     for field in ["Key.expires_ns", "Key.last_used_ns"] {

@@ -8,6 +8,7 @@ mod allocator;
 mod args;
 mod background;
 mod bucket_path;
+mod callers;
 mod commands;
 mod foreground;
 mod helper;

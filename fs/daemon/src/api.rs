@@ -1,5 +1,6 @@
 //! The messages of `fs/daemon/proto/administration.proto`. A reply serialises to the JSON that the commands print.
 
+mod callers;
 mod error;
 mod method;
 mod sizes;

@@ -94,7 +94,8 @@ impl Commits {
         }
         let is_large = !is_step && locked[0].1.data.unstored_bytes() > CHUNK_BYTES;
         let change = step.as_ref().filter(|_| self.tables.config.archives.is_some()).map(|step| step.change.clone());
-        let entry = Entry { step, inodes, is_large, writes: locked[0].1.data.attr_changes(), queued_at: self.tables.boot_time() };
+        let uid = crate::acting::user().filter(|_| is_step);
+        let entry = Entry { step, uid, inodes, is_large, writes: locked[0].1.data.attr_changes(), queued_at: self.tables.boot_time() };
         let (number, needs_task) = s.queue.push(entry);
         self.delegations.returns.note_entry(number, change, locked);
         for (inode, st) in locked {

@@ -30,6 +30,8 @@ pub struct Handle {
     pub opened_ns: u64,
     /// The thread that has opened it.
     pub opener: OnceLock<u32>,
+    /// The user who has opened it, and in whose name it writes. `None` for a handle of the previous process.
+    pub uid: Option<u32>,
     /// Set if it is exempt from another mount's loss, or reads a file with one. Such handles of a program share the flag.
     pub program_has_data: OnceLock<Arc<AtomicBool>>,
     has_locked: AtomicBool,
@@ -103,6 +105,7 @@ impl Handle {
             flags,
             opened_ns: 0,
             opener: OnceLock::new(),
+            uid: crate::acting::user(),
             program_has_data: OnceLock::new(),
             has_locked: AtomicBool::new(false),
             seen: Mutex::new(seen),

@@ -9,6 +9,7 @@
 mod allocation;
 
 use self::allocation::Allocation;
+use crate::acting::LastWriter;
 use crate::data::FileData;
 use crate::data::batch::Batcher;
 use crate::delegations::SessionHold;
@@ -35,6 +36,7 @@ pub struct Inode {
     /// Something in `state` changed that someone may wait for.
     pub changed: Notify,
     pub(crate) batcher: Batcher,
+    pub(crate) last_writer: LastWriter,
 }
 
 #[derive(Default)]
@@ -74,7 +76,15 @@ pub struct State {
 
 impl Inode {
     pub fn new(ino: InodeId, kind: Kind) -> Self {
-        Self { ino, kind, state: Mutex::default(), order: tokio::sync::Mutex::new(()), changed: Notify::new(), batcher: Batcher::default() }
+        Self {
+            ino,
+            kind,
+            state: Mutex::default(),
+            order: tokio::sync::Mutex::new(()),
+            changed: Notify::new(),
+            batcher: Batcher::default(),
+            last_writer: LastWriter::default(),
+        }
     }
 
     /// Waits until `check` answers.

@@ -7,6 +7,8 @@
 //! The modules are declared from the lowest up, and each uses only earlier ones. `docs/dev/README.md` describes the parts.
 //! The operations are methods of [`Vfs`]. Any thread may call them concurrently.
 
+mod acting;
+
 // These hold each part's settings and its state of one inode or handle, but no part.
 mod handle;
 mod inode;
@@ -42,6 +44,7 @@ mod names;
 
 mod vfs;
 
+pub use acting::acting_as;
 pub use delegations::locks;
 pub use loss::{Cause, Loss};
 pub use losses::paths::LostPaths;

@@ -23,6 +23,7 @@ use crate::{Guess, GuessReply, Hint};
 use bytes::Bytes;
 use holdfast_meta_core::lease::Using;
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_proto::caller::Actors;
 use holdfast_objstore_proto::events::{Gap, Page, Rule, Start};
 use holdfast_objstore_proto::meta::{
     AccountId, Attr, Bucket, Command, DirEntry, Entry, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo, Owner,
@@ -370,6 +371,11 @@ pub trait Meta: Send + Sync + 'static {
     /// For a caching session, the inode a `Create` makes and the directories it changes are granted as by a lookup: ask `acquire`.
     /// After `OutcomeUnknown`, `Evicted` or `Failed` the command may have been applied.
     fn submit(&self, command: Command) -> BoxFuture<'_, MetaResult<Reply>>;
+
+    /// The same, with those who have asked for the change. They are dropped below format level 10.
+    fn submit_for(&self, command: Command, _actors: Actors) -> BoxFuture<'_, MetaResult<Reply>> {
+        self.submit(command)
+    }
 
     /// Whether small writes of `bytes` in all may travel inside their command now. When not (too much waits to be packed), they are
     /// written as stripes. Cheap.

@@ -28,7 +28,7 @@ impl Timed {
     /// `None` for the reads that never wait for another session, and for lock tests, which wait on purpose.
     pub fn of(call: &Call) -> Option<Self> {
         Some(match call {
-            Call::Submit(command) => Self::of_command(command),
+            Call::Submit(command) | Call::SubmitFor(command, _) => Self::of_command(command),
             Call::Lookup { .. } | Call::LookupWithMap { .. } => Self::Lookup,
             Call::Getattr(_) | Call::Stat(_) => Self::Getattr,
             Call::Acquire(..) | Call::Claim(..) | Call::Prefetch(_, crate::Use::Write) => Self::Acquire,

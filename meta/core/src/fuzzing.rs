@@ -40,7 +40,7 @@ impl World {
         self.index += 1;
         self.seq += 1;
         let (session, epoch) = (self.session, self.epoch);
-        let request = Request { session, epoch, seq: self.seq, acked: self.seq - 1, command };
+        let request = Request { session, epoch, seq: self.seq, acked: self.seq - 1, command, callers: None };
         apply(&mut self.kv, self.index, 1000 + self.index as i64, &request).expect("a sound state")
     }
 
@@ -53,7 +53,7 @@ impl World {
         let mut kv = MemKv::default();
         initialise_at(&mut kv, FormatLevel::NEWEST).expect("an empty state");
         let (session, epoch) = (SessionId(0), SessionEpoch(0));
-        let open = Request { session, epoch, seq: 0, acked: 0, command: Command::OpenSession { client: "fuzz".into() } };
+        let open = Request { session, epoch, seq: 0, acked: 0, command: Command::OpenSession { client: "fuzz".into() }, callers: None };
         let Ok(Reply::Session { session, epoch }) = apply(&mut kv, 1, 1000, &open) else { unreachable!("a session") };
         let mut w = World { kv, index: 1, session, epoch, seq: 0, ran: Vec::new() };
         w.request(Command::GrantInodes { count: 512 });

@@ -31,7 +31,7 @@ pub use sessions::lease;
 pub use settings::{disks, topology};
 pub use state::{dump, kv, limits};
 pub use storage::hold;
-pub use tracking::{events, finished, quota, snapshot};
+pub use tracking::{callers, events, finished, quota, snapshot};
 
 pub use check::check;
 pub use commands::apply::{apply, apply_with};

@@ -1,5 +1,6 @@
 //! What follows the changes of files: versions, events, quotas and snapshots, each with its own rows and commands.
 
+pub mod callers;
 pub mod events;
 pub mod finished;
 pub mod quota;

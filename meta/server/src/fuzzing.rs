@@ -42,7 +42,7 @@ fn requests() -> Vec<Vec<u8>> {
         Command::Unlink { dir: InodeId(1), name: Bytes::from_static(b"f") },
         Command::Truncate { ino: InodeId(9), number: 3, size: 1 << 40, mtime: -1 },
     ];
-    let of = |command| encode_request(&Request { session: SessionId(7), epoch: SessionEpoch(1), seq: 9, acked: 8, command });
+    let of = |command| encode_request(&Request { session: SessionId(7), epoch: SessionEpoch(1), seq: 9, acked: 8, command, callers: None });
     commands.into_iter().map(|c| of(c).expect("encodes").to_vec()).collect()
 }
 

@@ -78,6 +78,8 @@ pub enum Action {
     ObjectRemoved,
     /// The key is gone, because a directory above it was renamed. Only listeners hear of it.
     LeftWithDirectory,
+    /// The mode, the owner or an extended attribute has changed, or an object's tags, ACL or lock. S3 clients never hear of it.
+    AttributesChanged,
 }
 
 /// Every change replies `Done`.

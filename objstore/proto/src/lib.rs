@@ -4,6 +4,7 @@
 //! What it leaves out: behaviour. Whoever serves a protocol implements its trait; whoever calls it sees only this crate.
 
 pub mod access;
+pub mod caller;
 pub mod cluster;
 pub mod code;
 pub mod compression;

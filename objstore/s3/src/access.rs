@@ -17,6 +17,7 @@ use crate::policy::{Action, Policy, ResourceType, Sender, Verdict, minio};
 use crate::sts::web_identity::SignedIn;
 use holdfast_objstore_base::dump::hex;
 use holdfast_objstore_proto::access::{AccessKey, DEFAULT_UMASK, Dialect, KeyValidity, Permissions};
+use holdfast_objstore_proto::caller::{ACTOR_NAME_BYTES_MAX, Actor};
 use holdfast_objstore_proto::meta::{Command, Owner};
 use hyper::http::Extensions;
 use std::sync::Arc;
@@ -175,6 +176,20 @@ impl Caller {
     /// For a temporary key, this is its parent's id.
     pub(crate) fn access_key(&self) -> Option<&str> {
         self.0.as_ref().map(|key| &*key.record.key.id)
+    }
+
+    /// Who events and versions name for this caller's changes.
+    pub(crate) fn actor(&self) -> Actor {
+        let bounded = |name: &str| name[..name.floor_char_boundary(ACTOR_NAME_BYTES_MAX)].to_owned();
+        match (self.access_key(), self.signed_in()) {
+            (None, _) => Actor::Anonymous,
+            // A request of `Door::operations`.
+            (Some(""), _) => Actor::Administrator,
+            (Some(key), None) => Actor::Key(bounded(key)),
+            (Some(key), Some(SignedIn { user, subject, .. })) => {
+                Actor::SignedIn { key: bounded(key), user: bounded(if user.is_empty() { subject.as_str() } else { user.as_str() }) }
+            }
+        }
     }
 
     /// Empty for an anonymous caller.

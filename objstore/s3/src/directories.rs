@@ -1,6 +1,6 @@
 //! Directories that a mount left in a tree bucket. They hold no object, so listings do not show them, but they block a PUT of their name.
 
-use crate::access::Access;
+use crate::access::{Access, Caller};
 use crate::door::{Inner, Session};
 use crate::{error, ops};
 use holdfast_objstore_proto::InodeId;
@@ -82,12 +82,12 @@ async fn inspect(session: &Session, bucket: &Bucket, path: &str) -> MetaResult<O
 }
 
 /// Removes the directory that a key such as `name/` refers to, if it holds nothing but empty directories.
-pub async fn remove_if_empty(door: &Inner, session: &Session, bucket: &Bucket, key: &str) -> S3Result<()> {
+pub async fn remove_if_empty(door: &Inner, caller: &Caller, session: &Session, bucket: &Bucket, key: &str) -> S3Result<()> {
     let Some(path) = key.strip_suffix('/').filter(|_| bucket.shape == Shape::Tree) else { return Ok(()) };
     let removal = async {
         if let Some(Contents::Empty(directories)) = inspect(session, bucket, path).await? {
             for Directory { parent, name, .. } in directories.into_iter().rev() {
-                door.commit(session, Command::Rmdir { dir: parent, name }).await?;
+                door.commit_for(Some(caller), session, Command::Rmdir { dir: parent, name }).await?;
             }
         }
         Ok(())
@@ -97,7 +97,7 @@ pub async fn remove_if_empty(door: &Inner, session: &Session, bucket: &Bucket, k
 
 /// Removes the empty directory whose key `name/` was just deleted. It is still there if a mount has made it or changed its mode.
 /// It stays if a mount uses it, or if it has a quota.
-pub async fn remove_after_key(door: &Inner, session: &Session, bucket: &Bucket, key: &str) -> S3Result<()> {
+pub async fn remove_after_key(door: &Inner, caller: &Caller, session: &Session, bucket: &Bucket, key: &str) -> S3Result<()> {
     let Some(path) = key.strip_suffix('/').filter(|_| bucket.shape == Shape::Tree) else { return Ok(()) };
     let project = async |ino| {
         session.meta.quota(bucket.id, QuotaTarget::Inode(ino), None).await.map(|view| view.directory.map(|(project, _)| project))
@@ -111,7 +111,7 @@ pub async fn remove_after_key(door: &Inner, session: &Session, bucket: &Bucket, 
         }
 
         match session.meta.resolve(bucket.id, ops::key(&key)).await {
-            Err(MetaError::NotFound) => door.commit(session, Command::Rmdir { dir: parent, name }).await.map(drop),
+            Err(MetaError::NotFound) => door.commit_for(Some(caller), session, Command::Rmdir { dir: parent, name }).await.map(drop),
             // Another client has put the key again.
             resolved => resolved.map(drop),
         }

@@ -17,6 +17,7 @@ use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::level::CurrentLevel;
 use holdfast_objstore_client::Objects;
 use holdfast_objstore_proto::Code;
+use holdfast_objstore_proto::caller::Actors;
 use holdfast_objstore_proto::meta::{Bucket, Command, Owner, QuotaChange, Reply};
 use parking_lot::Mutex;
 use s3s::{S3, S3Request, S3Result};
@@ -212,12 +213,17 @@ impl Inner {
 
     /// Runs a command, counted as a commit.
     pub async fn commit(&self, session: &Session, command: Command) -> MetaResult<Reply> {
+        self.commit_for(None, session, command).await
+    }
+
+    /// The same for a change of an object, whose event and version name the caller.
+    pub async fn commit_for(&self, caller: Option<&Caller>, session: &Session, command: Command) -> MetaResult<Reply> {
         if command.may_exceed_quota() {
             self.announce_user(session).await;
         }
 
         self.metrics.commits.inc();
-        let reply = session.meta.submit(command).await;
+        let reply = session.meta.submit_for(command, Actors::of(caller.map(Caller::actor))).await;
         if matches!(reply, Err(MetaError::Evicted)) {
             session.over.store(true, Ordering::Release);
         }

@@ -2,6 +2,7 @@
 //!
 //! The metadata records the events, and its leader delivers them to webhooks.
 
+pub(crate) mod callers;
 pub(crate) mod names;
 pub(crate) mod readers;
 pub(crate) mod record;

@@ -68,6 +68,7 @@ impl Setting {
     pub async fn set_on_object(
         self,
         door: &Inner,
+        caller: &crate::access::Caller,
         bucket: &str,
         key: &str,
         version: Option<&str>,
@@ -75,7 +76,7 @@ impl Setting {
     ) -> S3Result<Option<String>> {
         let (session, version) = (door.session().await?, versioning::parse_id(version)?);
         let bucket = door.bucket(&session, bucket).await?;
-        versioning::change(door, &bucket, key, version, VersionChange::Header { name: self.header().into(), value }).await
+        versioning::change(door, caller, &bucket, key, version, VersionChange::Header { name: self.header().into(), value }).await
     }
 }
 

@@ -73,9 +73,19 @@ impl Stripes {
 
     /// Commits the command made for them.
     pub async fn commit(&self, session: &Session, command: impl FnOnce(Vec<Arc<StripeMeta>>) -> Command) -> MetaResult<Reply> {
+        self.commit_for(None, session, command).await
+    }
+
+    /// The same for a command that creates an object.
+    pub async fn commit_for(
+        &self,
+        caller: Option<&crate::access::Caller>,
+        session: &Session,
+        command: impl FnOnce(Vec<Arc<StripeMeta>>) -> Command,
+    ) -> MetaResult<Reply> {
         // Out of the guard's reach: dropped here, the command may still be carried out.
         let stripes = std::mem::take(&mut *self.written.lock());
-        let reply = self.door.commit(session, command(stripes.clone())).await;
+        let reply = self.door.commit_for(caller, session, command(stripes.clone())).await;
         if reply.as_ref().is_err_and(error::is_definite) {
             *self.written.lock() = stripes;
         }

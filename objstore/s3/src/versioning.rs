@@ -68,13 +68,14 @@ pub fn accept(located: MetaResult<LocatedObject>, version: Option<&str>) -> S3Re
 /// Changes the tags, the ACL or the lock of a version. Returns its id in a bucket with versioning.
 pub async fn change(
     door: &Inner,
+    caller: &crate::access::Caller,
     bucket: &Bucket,
     key: &str,
     version: Option<VersionId>,
     change: VersionChange,
 ) -> S3Result<Option<String>> {
     let command = Command::ChangeVersion { bucket: bucket.id, key: ops::key(key), version, change };
-    match door.commit(&*door.session().await?, command).await.map_err(|e| lookup_error(e, version))? {
+    match door.commit_for(Some(caller), &*door.session().await?, command).await.map_err(|e| lookup_error(e, version))? {
         Reply::VersionChanged(id) => Ok(id.map(|id| id.to_string())),
         other => Err(error::unexpected(other)),
     }

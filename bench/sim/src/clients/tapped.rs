@@ -62,8 +62,12 @@ macro_rules! pausable {
 #[deny(clippy::missing_trait_methods)]
 impl Meta for Tapped<dyn Meta> {
     fn submit(&self, command: Command) -> BoxFuture<'_, MetaResult<Reply>> {
+        self.submit_for(command, Default::default())
+    }
+
+    fn submit_for(&self, command: Command, actors: holdfast_objstore_proto::caller::Actors) -> BoxFuture<'_, MetaResult<Reply>> {
         self.tap.writable.lock().extend(created(&command));
-        self.tap.around(Point::Command, Box::pin(self.inner.submit(command).inspect(|_| self.tap.committed.notify_one())))
+        self.tap.around(Point::Command, Box::pin(self.inner.submit_for(command, actors).inspect(|_| self.tap.committed.notify_one())))
     }
 
     fn acquire(&self, ino: InodeId, using: Use) -> BoxFuture<'_, MetaResult<(Attr, Grant)>> {

@@ -1,6 +1,7 @@
 //! The arguments of `holdfast events` and `holdfast webhook`.
 
 use super::duration::{Period, period};
+use super::moment::{Moment, moment};
 use super::snapshot::{OfBucket, bucket};
 use super::{DataDir, Of, Removal};
 use clap::{ArgGroup, Args, Subcommand};
@@ -9,7 +10,7 @@ use std::path::PathBuf;
 
 #[derive(Args)]
 #[command(
-    after_help = "Example:\n  holdfast events home --follow --json --data ./data\n\nThe first line is a cursor. Take it, list the bucket, and then pass it to --after. Exits with 1 if events are missing."
+    after_help = "Examples:\n  holdfast events home --path reports/q3.pdf --data ./data\n  holdfast events home --user alice --since yesterday --data ./data\n  holdfast events home --follow --json --data ./data\n\nThe first line is a cursor. Take it, list the bucket, and then pass it to --after. Exits with 1 if events are missing.\nWithout --after and --follow, a filter searches all events that are kept."
 )]
 pub struct Events {
     #[command(flatten)]
@@ -20,6 +21,18 @@ pub struct Events {
     /// Start at the oldest event that is kept
     #[arg(long, conflicts_with = "after")]
     pub all: bool,
+    /// Only the events of this path in the bucket, those below it, and the renames of the directories above it
+    #[arg(long, value_name = "PATH")]
+    pub path: Option<PathBuf>,
+    /// Only the events from this time on, such as 10m, yesterday or "2027-01-05 14:30"
+    #[arg(long, value_name = "TIME", value_parser = moment, allow_hyphen_values = true)]
+    pub since: Option<Moment>,
+    /// Only the changes by this uid, user of this machine, S3 key or signed-in user
+    #[arg(long, value_name = "USER", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub user: Option<String>,
+    /// Also print the changes of modes, owners, ACLs, extended attributes, tags and locks
+    #[arg(long)]
+    pub attributes: bool,
     /// Wait for further events
     #[arg(long, short)]
     pub follow: bool,

@@ -1,9 +1,13 @@
 //! `holdfast events`: a cursor, and then one line for each change of a bucket.
 
+mod filter;
+
 use crate::args::duration::in_words;
 use crate::args::events::Events;
+use crate::callers::CallerNames;
 use crate::table::escaped;
 use anyhow::bail;
+use filter::Filter;
 use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::api;
 use holdfast_objstore_base::date;
@@ -17,14 +21,19 @@ const GATHER: Duration = Duration::from_millis(25);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 pub async fn run(args: Events) -> anyhow::Result<()> {
+    let filter = Filter::new(&args)?;
+    let from_oldest = args.all || args.since.is_some() || filter.is_set() && !args.follow;
+
     let mut client = args.of.cluster.connect().await?;
     let after = args.after.map(|cursor| cursor.to_string());
-    let mut request = api::ListEventsRequest { bucket: args.of.bucket.clone(), after, from_oldest: args.all };
+    let mut request = api::ListEventsRequest { bucket: args.of.bucket.clone(), after, from_oldest, with_attributes: args.attributes };
     let mut page = client.call(request.clone()).await?;
     if page.gap.is_none() {
         println!("{}", if args.json { json!({ "cursor": page.start }).to_string() } else { page.start.clone() });
     }
 
+    let mut names = CallerNames::default();
+    let mut has_found = false;
     loop {
         if let Some(gap) = page.gap {
             if args.json {
@@ -33,11 +42,19 @@ pub async fn run(args: Events) -> anyhow::Result<()> {
             bail!("{gap}; take a new cursor with `holdfast events {}`, and list the bucket again", request.bucket);
         }
 
-        let lines: String = page.events.iter().map(|event| if args.json { format!("{}\n", json!(event)) } else { line(event) }).collect();
+        let selected = page.events.iter().filter(|event| filter.passes(event));
+        let lines: String = selected.map(|event| if args.json { format!("{}\n", json!(event)) } else { line(event, &mut names) }).collect();
+        has_found |= !lines.is_empty();
         std::io::stdout().write_all(lines.as_bytes())?;
 
         if !page.has_more {
             if !args.follow {
+                if filter.is_set() && !has_found && !args.json {
+                    eprintln!(
+                        "no event matches; `holdfast bucket set {} --keep-events 7d` keeps those of a week from now on",
+                        request.bucket
+                    );
+                }
                 return Ok(());
             }
             sleep(GATHER).await;
@@ -78,13 +95,14 @@ async fn read_patiently(args: &Events, client: &mut Client, request: &api::ListE
     }
 }
 
-fn line(event: &api::Event) -> String {
+fn line(event: &api::Event, names: &mut CallerNames) -> String {
     let slash = if event.kind == "directory" { "/" } else { "" };
     let shown = |path: &str, raw: &Option<Vec<u8>>| escaped(raw.as_deref().unwrap_or(path.as_bytes())) + slash;
     let from = event.from.as_deref().map_or(String::new(), |from| shown(from, &event.raw_from) + " -> ");
     let change = if event.incomplete { "incomplete" } else { &event.change };
+    let by = event.caller.as_ref().map_or_else(String::new, |caller| format!("  by {}", names.describe(caller)));
     format!(
-        "{}  {}  {change}  {from}{}\n",
+        "{}  {}  {change}  {from}{}{by}\n",
         event.cursor,
         date::iso(event.time_ns.max(0).unsigned_abs()),
         shown(&event.path, &event.raw_path)

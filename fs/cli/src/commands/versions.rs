@@ -7,6 +7,7 @@ use crate::args::duration::counted;
 use crate::args::moment;
 use crate::args::versions::{Keeping, Versions};
 use crate::bucket_path::Connected;
+use crate::callers::CallerNames;
 use crate::output::human;
 use crate::prompt;
 use crate::table::{escaped, print_json, printable};
@@ -110,7 +111,8 @@ impl JsonArray {
 }
 
 async fn list(source: &mut Source, json: bool) -> anyhow::Result<()> {
-    let line = |cells: [&str; 5]| println!("{:<19}  {:<16}  {:>10}  {:<14}  {}", cells[0], cells[1], cells[2], cells[3], cells[4]);
+    let line = |[time, id, size, state, by, path]: [&str; 6]| println!("{time:<19}  {id:<16}  {size:>10}  {state:<14}  {by:<24}  {path}");
+    let mut names = CallerNames::default();
     let mut array = JsonArray::default();
     let mut is_empty = true;
     let fetch = async |after| source.page(None, after).await;
@@ -120,7 +122,7 @@ async fn list(source: &mut Source, json: bool) -> anyhow::Result<()> {
             return array.push(version);
         }
         if std::mem::take(&mut is_empty) {
-            line(["TIME", "VERSION", "SIZE", "STATE", "PATH"]);
+            line(["TIME", "VERSION", "SIZE", "STATE", "BY", "PATH"]);
         }
 
         let size = match version.kind.as_str() {
@@ -134,7 +136,8 @@ async fn list(source: &mut Source, json: bool) -> anyhow::Result<()> {
             _ => "old",
         };
         let state = [state, if version.locked { ",locked" } else { "" }, if version.incomplete { ",incomplete" } else { "" }].concat();
-        line([&moment::shown(version.created_ns), &version.version_id, &size, &state, &path_of(version)]);
+        let by = version.caller.as_ref().map_or_else(|| "-".into(), |caller| names.describe(caller));
+        line([&moment::shown(version.created_ns), &version.version_id, &size, &state, &by, &path_of(version)]);
     })
     .await?;
 

@@ -44,5 +44,6 @@ fn describe(entry: HistoryEntry) -> FileVersion {
         outcome: outcome.map(Into::into),
         nearest: entry.is_nearest.then_some(true),
         reason: entry.reason,
+        caller: entry.caller.map(Into::into),
     }
 }

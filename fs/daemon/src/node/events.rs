@@ -33,13 +33,9 @@ async fn read(r: api::ListEventsRequest, service: &Service) -> Result<api::ListE
         Ok(page) => page,
         Err(gap) => return Ok(api::ListEventsReply { gap: Some(gap.to_string()), ..Default::default() }),
     };
-    Ok(api::ListEventsReply {
-        start: page.start.to_string(),
-        events: page.numbered().filter_map(|(number, event)| describe(Cursor { next: number + 1, ..page.start }, event)).collect(),
-        next: page.end().to_string(),
-        has_more: page.has_more,
-        gap: None,
-    })
+    let wanted = page.numbered().filter(|(_, event)| r.with_attributes || event.action != Action::AttributesChanged);
+    let events = wanted.filter_map(|(number, event)| describe(Cursor { next: number + 1, ..page.start }, event)).collect();
+    Ok(api::ListEventsReply { start: page.start.to_string(), events, next: page.end().to_string(), has_more: page.has_more, gap: None })
 }
 
 fn start(request: &api::ListEventsRequest) -> Result<Start> {
@@ -57,6 +53,7 @@ fn describe(cursor: Cursor, event: &Event) -> Option<api::Event> {
         Action::Renamed { from } => ("renamed", Some(&from[..])),
         Action::ObjectRemoved => ("object-removed", None),
         Action::VersionRemoved => ("version-removed", None),
+        Action::AttributesChanged => ("attributes", None),
         // The rename of the directory stands for everything below it.
         Action::LeftWithDirectory => return None,
     };
@@ -83,5 +80,6 @@ fn describe(cursor: Cursor, event: &Event) -> Option<api::Event> {
         expired: event.details.cause == Cause::Expiry,
         raw_path: api::raw(&event.path),
         raw_from: from.and_then(api::raw),
+        caller: event.details.caller.clone().map(Into::into),
     })
 }

@@ -35,7 +35,7 @@ impl NfsThreads {
 }
 
 /// The file whose attributes or size the request changes.
-fn changed_file(op: &Op) -> Option<NodeId> {
+pub(super) fn changed_file(op: &Op) -> Option<NodeId> {
     match op {
         Op::Setattr(o) => Some(o.ino),
         Op::Setxattr(o) => Some(o.ino),
@@ -45,7 +45,7 @@ fn changed_file(op: &Op) -> Option<NodeId> {
     }
 }
 
-fn changes_names(op: &Op) -> bool {
+pub(super) fn changes_names(op: &Op) -> bool {
     matches!(op, Op::Create(_) | Op::Mknod(_) | Op::Mkdir(_) | Op::Symlink(_) | Op::Link(_) | Op::Unlink(_) | Op::Rmdir(_) | Op::Rename(_))
 }
 

@@ -2,6 +2,7 @@
 //!
 //! What it is: decode → vfs → reply, nothing else. What always holds: the errno of every vfs error is chosen here, in one table.
 
+mod acting;
 mod create;
 mod credentials;
 mod dirs;
@@ -133,7 +134,9 @@ impl Filesystem for VfsAdapter {
 
     fn handle(&self, c: Context, mut op: Op) -> Answer<'_> {
         self.set_id.mark(c, &mut op);
-        repeat::across_sessions(&self.vfs, op, move |op| self.dispatch_if_permitted(c, op))
+        let needs_user = acting::needs_user(&op);
+        let answer = repeat::across_sessions(&self.vfs, op, move |op| self.dispatch_if_permitted(c, op));
+        if needs_user { acting::for_user(c.uid, answer) } else { answer }
     }
 
     fn may_hold_locks(&self, release: &op::Release) -> bool {

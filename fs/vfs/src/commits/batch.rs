@@ -92,9 +92,13 @@ impl Commits {
         let mut publishes = self.flush_files(s, &dirty, &mut snapshots).await;
         publishes.extend(shared.publishes().map(|publish| (publish.ino, Step { at: self.tables.now(), change: Change::Publish(publish) })));
         let mut steps = Vec::with_capacity(entries.len());
+        // The user of each step. The steps that remain to be submitted are always the last ones.
+        let mut uids = Vec::with_capacity(entries.len());
         for entry in entries {
             steps.extend(entry.written_file().and_then(|file| publishes.remove(&file.ino)));
+            uids.resize(steps.len(), entry.written_file().and_then(|file| file.last_writer.get()));
             steps.extend(entry.step.map(|step| keep_later_writes(step, &entry.inodes[0], entry.writes)));
+            uids.resize(steps.len(), entry.uid);
         }
         // The rescue of closed files needs the flights in `shared`, so the session ends before they are dropped.
         let end_session = |_: &MetaError| self.delegations.evicted(s.generation);
@@ -106,8 +110,9 @@ impl Commits {
                 |ino, is_carried| is_whole(&inodes[&ino]) && (is_carried || !snapshots.contains_key(&ino) && !shared.contains(ino));
             let len = command_len(&steps, is_ready);
             let cut = first_cut(&steps[..len], &inodes);
+            let remaining_uids = &uids[uids.len() - steps.len()..];
             let rest = steps.split_off(cut.map_or(len, |(index, _)| index + 1));
-            steps = self.submit_batch(s, steps, &inodes, &mut snapshots, &mut shared).await.inspect_err(end_session)?;
+            steps = self.submit_batch(s, steps, remaining_uids, &inodes, &mut snapshots, &mut shared).await.inspect_err(end_session)?;
             if let Some((_, file)) = cut.filter(|_| steps.is_empty()) {
                 let is_published = Box::pin(self.publish_rest(s, file, snapshots.remove(&file.ino))).await;
                 if !is_published {
@@ -203,6 +208,7 @@ impl Commits {
         &self,
         s: &Session,
         steps: Vec<Step>,
+        uids: &[Option<u32>],
         inodes: &Inodes,
         snapshots: &mut Snapshots,
         shared: &mut Shared,
@@ -212,7 +218,8 @@ impl Commits {
         let mut spare = steps[first_replacement..].to_vec();
 
         self.tables.metrics().vfs_batches.inc();
-        let Reply::Batch(outcomes) = self.writer.submit_flushed(s, Command::Batch(steps), s.resumptions()).await? else {
+        let Reply::Batch(outcomes) = self.writer.submit_flushed(s, Command::Batch(steps), &uids[..summary.len()], s.resumptions()).await?
+        else {
             return Err(MetaError::Failed("unexpected reply to a batch".into()));
         };
 

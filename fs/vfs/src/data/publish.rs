@@ -276,7 +276,7 @@ impl Writer {
             let publish = snap.to_publish(inode.ino, stripes.clone());
             let command = if is_share { Command::Write(WriteMode::Claimed, publish) } else { Command::Publish(publish) };
             self.tables.metrics().vfs_publishes.inc();
-            match self.submit_flushed(s, command, resumptions).await {
+            match self.submit_flushed(s, command, &[inode.last_writer.get()], resumptions).await {
                 Ok(Reply::Attr(attr)) => {
                     self.tables.metrics().vfs_extents_published.inc_by(snap.extents.len() as u64);
                     self.published(s, inode, &attr, &stripes, snap.attr_changes, snap.clear_suid);

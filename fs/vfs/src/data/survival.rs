@@ -31,7 +31,8 @@ impl Writer {
     }
 
     /// Submits a command that names flushed stripes. `resumptions` is [`Session::resumptions`] from before their flush.
-    pub(crate) async fn submit_flushed(&self, s: &Session, command: Command, resumptions: u64) -> MetaResult<Reply> {
+    /// `uids` has the user of each step.
+    pub(crate) async fn submit_flushed(&self, s: &Session, command: Command, uids: &[Option<u32>], resumptions: u64) -> MetaResult<Reply> {
         if s.resumptions() != resumptions || s.has_entries_from_before_pause() {
             let stripes = Vec::from_iter(command.publishes().flat_map(|publish| publish.stripes.iter().cloned()));
             if !Box::pin(self.have_survived(s, stripes)).await {
@@ -42,6 +43,6 @@ impl Writer {
                 });
             }
         }
-        s.submit(command).await
+        s.submit_for(command, crate::acting::actors(uids)).await
     }
 }

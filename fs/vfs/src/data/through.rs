@@ -64,7 +64,7 @@ impl Writer {
         self.tables.metrics().vfs_publishes.inc();
         written.named();
 
-        let answer = self.submit_flushed(&s, command, resumptions).await;
+        let answer = self.submit_flushed(&s, command, &[inode.last_writer.get()], resumptions).await;
         if answer.as_ref().is_err_and(refused) {
             written.stripes = stripes;
         }

@@ -25,6 +25,8 @@ const IDLE: Duration = Duration::from_millis(200);
 pub(crate) struct Entry {
     /// `None` stands for a file's dirty data, which becomes a Publish when the batch is built.
     pub step: Option<Step>,
+    /// The user who has made the step.
+    pub uid: Option<u32>,
     /// Every inode that changes. The first is the step's subject, and in a rename the second is what moves.
     pub inodes: SmallVec<Arc<Inode>, 3>,
     /// The subject's [`State::attr_changes`] at the time of the entry.
@@ -88,7 +90,7 @@ impl Entry {
 
     /// Folds `next` into this entry if one step can do both, as with the chown, chmod and utimes of an unpacked file.
     fn absorb(&mut self, next: &Entry) -> bool {
-        if !Arc::ptr_eq(&self.inodes[0], &next.inodes[0]) {
+        if !Arc::ptr_eq(&self.inodes[0], &next.inodes[0]) || self.uid != next.uid {
             return false;
         }
         match (&mut self.step, &next.step) {

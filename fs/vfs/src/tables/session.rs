@@ -2,6 +2,7 @@
 //!
 //! Its ids, delegations and unpublished stripes never pass to the next session.
 
+use crate::acting;
 use crate::inode::Inode;
 use crate::tables::Tables;
 use crate::tables::queue::Queue;
@@ -10,6 +11,7 @@ use crate::tables::standstill::{self, Standstill};
 use crate::types::{Error, Result};
 use holdfast_meta_client::ids::IdPool;
 use holdfast_meta_client::{Meta, MetaError};
+use holdfast_objstore_proto::caller::Actors;
 use holdfast_objstore_proto::meta::{Command, Reply};
 use holdfast_objstore_proto::{InodeId, SessionEpoch, SessionId};
 use std::pin::pin;
@@ -119,14 +121,19 @@ impl Session {
     }
 
     /// Submits, and again while the service says so. A service that does not answer is waited for: what it was asked may have been done.
-    pub async fn submit(&self, command: Command) -> std::result::Result<Reply, MetaError> {
+    pub fn submit(&self, command: Command) -> impl Future<Output = std::result::Result<Reply, MetaError>> {
+        self.submit_for(command, acting::actors(&[acting::user()]))
+    }
+
+    /// The same for changes that are not those of the running operation.
+    pub async fn submit_for(&self, command: Command, actors: Actors) -> std::result::Result<Reply, MetaError> {
         for _ in 0..WAIT.as_millis() / RETRY.as_millis() {
-            match self.meta.submit(command.clone()).await {
+            match self.meta.submit_for(command.clone(), actors.clone()).await {
                 Err(MetaError::Retry(_)) => tokio::time::sleep(RETRY).await,
                 done => return done,
             }
         }
-        self.meta.submit(command).await
+        self.meta.submit_for(command, actors).await
     }
 
     /// Waits until the metadata service knows the inode, and that it has been emptied.

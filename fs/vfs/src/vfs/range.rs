@@ -31,6 +31,7 @@ impl Vfs {
         self.tables.metrics().vfs_ops.inc();
         let inode = self.writable_inode(id)?;
         self.note_change(id, 0);
+        inode.last_writer.set(crate::acting::user());
         self.change_allocation(id, inode.clone(), mode, offset, len).await?;
 
         let range = offset..offset.saturating_add(len).min(FILE_BYTES_MAX);
@@ -110,6 +111,7 @@ impl Vfs {
             return Err(Error::NotSupported);
         }
         self.note_change(args.to, 0);
+        inode.last_writer.set(crate::acting::user());
         self.commits.sync_unless_space_is_awaited(&source.inode).await??;
         source.inode.check_readable(args.from).await?;
         self.note_copy_from(&source).await?;

@@ -45,6 +45,7 @@ impl Vfs {
         if self.tables.keeps_versions() && (size > 0 || inode.state.lock().has_dirty_data()) {
             Box::pin(self.keep_closed_contents(inode)).await?;
         }
+        inode.last_writer.set(crate::acting::user());
         if size == 0 && self.tables.leased {
             inode.state.lock().keep_after_emptying();
         }

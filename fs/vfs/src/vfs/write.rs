@@ -40,6 +40,7 @@ impl Vfs {
         }
         let handle = self.tables.handle(a.handle)?;
         handle.writers.note(thread);
+        handle.inode.last_writer.set(handle.uid);
         let change = self.kernel.begin_write(&handle, &a, thread);
         // The kernel sends the parts of an asynchronous append together.
         let _turn = if a.append && change.bypasses_cache() {
@@ -60,6 +61,8 @@ impl Vfs {
     async fn write_back_pages(&self, a: WriteArgs) -> Result<u32> {
         let inode = self.tables.inode(a.node)?;
         let len = u32::try_from(a.data.len()).map_err(|_| Error::Invalid)?;
+        // The kernel names one of the handles that have mapped the file.
+        inode.last_writer.set(self.tables.handle(a.handle).ok().and_then(|handle| handle.uid));
         let (_transfer, parts) = inode.begin_write_back(a.offset, &a.data);
         for (offset, data) in parts {
             let part = WriteArgs { offset, data, ..a };

@@ -11,12 +11,13 @@ use crate::{Guess, GuessReply};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::detach::Detach;
+use holdfast_objstore_proto::caller::Actors;
 use holdfast_objstore_proto::events::{Gap, Page, Rule, Start};
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, DirEntry, ListPage, ListQuery, Name, ObjectInfo, Owner, Protection, QuotaTarget, QuotaView, Reply, StoredObject,
     Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
-use holdfast_objstore_proto::meta::{HistoryPage, MapPage, MapQuery, MovedChunks, UserQuery};
+use holdfast_objstore_proto::meta::{HistoryPage, MapPage, MapQuery, MovedChunks, UserQuery, set_actors};
 use holdfast_objstore_proto::meta::{SizeQuery, SizeStep};
 use holdfast_objstore_proto::space::SpaceLease;
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
@@ -51,9 +52,12 @@ macro_rules! call {
     }};
 }
 
-async fn submit_once(session: Arc<Session>, command: Command) -> MetaResult<Reply> {
+async fn submit_once(session: Arc<Session>, command: Command, actors: Actors) -> MetaResult<Reply> {
+    let has_actors = !actors.is_empty() && session.level.allows(holdfast_objstore_base::level::FormatLevel::V10);
+    let call = if has_actors { Call::SubmitFor(Box::new(command), actors) } else { Call::Submit(Box::new(command)) };
+
     let closing = session.state.lock().holdings.unconfirmed_closes();
-    match (session.call(Call::Submit(Box::new(command))).await, closing) {
+    match (session.call(call).await, closing) {
         (Ok(Answer::Applied { reply, .. }), _) => Ok(reply),
         (Ok(_), _) => Err(unexpected()),
         (Err(MetaError::QuotaExceeded), Some(closing)) => {
@@ -251,7 +255,16 @@ impl Meta for Remote {
     }
 
     fn history(&self, query: UserQuery) -> BoxFuture<'_, MetaResult<HistoryPage>> {
-        call!(self.0, Call::History(Box::new(query)), Answer::History(page) => page)
+        Box::pin(async move {
+            match self.0.call(Call::History(Box::new(query))).await? {
+                Answer::History(page) => Ok(page),
+                Answer::HistoryWithActors(mut page, actors) => {
+                    set_actors(&mut page.0, actors);
+                    Ok(page)
+                }
+                _ => Err(unexpected()),
+            }
+        })
     }
 
     fn finish_file(&self, ino: InodeId, number: u64) -> BoxFuture<'_, MetaResult<()>> {
@@ -341,8 +354,13 @@ impl Meta for Remote {
     }
 
     fn submit(&self, command: Command) -> BoxFuture<'_, MetaResult<Reply>> {
+        self.submit_for(command, Actors::default())
+    }
+
+    fn submit_for(&self, command: Command, actors: Actors) -> BoxFuture<'_, MetaResult<Reply>> {
         let session = self.0.clone();
-        Box::pin(Detach::begin(&self.0.runtime, while_quota_has_room(command, move |command| submit_once(session.clone(), command))))
+        let submit = move |command| submit_once(session.clone(), command, actors.clone());
+        Box::pin(Detach::begin(&self.0.runtime, while_quota_has_room(command, submit)))
     }
 
     fn inline_room(&self, _bytes: usize) -> bool {

@@ -216,7 +216,7 @@ impl Session {
             return Err(MetaError::NeedsUpgrade);
         }
         let late: fn() -> MetaError = match call {
-            Call::Submit(_) => || MetaError::OutcomeUnknown(NO_ANSWER.into()),
+            Call::Submit(_) | Call::SubmitFor(..) => || MetaError::OutcomeUnknown(NO_ANSWER.into()),
             _ => timed_out,
         };
         let timer = Timed::of(&call).map(|timed| self.latencies.start(timed));
@@ -255,7 +255,7 @@ impl Session {
         let mut timeout = (4 * self.state.lock().round_trip).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
 
         loop {
-            if let Call::Submit(command) = &*call
+            if let Call::Submit(command) | Call::SubmitFor(command, _) = &*call
                 && (numbered.is_none() || self.renumber_retries)
             {
                 numbered = Some(self.number(command).await);

@@ -10,6 +10,7 @@ use crate::{Delegations, DirPage, DirQuery, Glimpsed, Grant, Looked, MetaError, 
 use crate::{Guess, GuessReply, Hint};
 use bytes::Bytes;
 use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_proto::caller::{Actor, Actors};
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::events::{Gap, Page, Rule, Start};
 use holdfast_objstore_proto::meta::{
@@ -315,7 +316,7 @@ pub struct MetaRequest {
     pub key: SessionKey,
     /// A call that is still blocked after this time is answered with `NotLeader`. A command keeps running.
     pub wait_ms: u32,
-    /// Present exactly for [`Call::Submit`].
+    /// Present exactly for [`Call::Submit`] and [`Call::SubmitFor`].
     pub sequence: Option<Sequence>,
     pub call: Arc<Call>,
 }
@@ -377,6 +378,7 @@ pub enum Call {
     Guess(Guess),
     ReportWaitingNames(Box<crate::WaitingNames>),
     Sizes(Box<SizeQuery>),
+    SubmitFor(Box<Command>, Actors),
 }
 
 impl Call {
@@ -385,7 +387,7 @@ impl Call {
         match self {
             Self::Acquire(_, using) | Self::Prefetch(_, using) => using.held() != Use::Read,
             Self::Guess(guess) => guess.using() != Use::Read,
-            Self::Submit(command) => super::commands::may_outdate_cache(command),
+            Self::Submit(command) | Self::SubmitFor(command, _) => super::commands::may_outdate_cache(command),
             _ => false,
         }
     }
@@ -397,7 +399,7 @@ impl Call {
             Self::Guess(guess) => guess.using() != Use::Read,
             Self::TakeOver(takeover) => takeover.inodes.iter().any(|(_, using)| using.held() != Use::Read),
             Self::History(query) => query.request.restore.is_some_and(|restore| !restore.is_dry_run),
-            Self::Submit(_) | Self::Claim(..) | Self::FinishFile { .. } => true,
+            Self::Submit(_) | Self::SubmitFor(..) | Self::Claim(..) | Self::FinishFile { .. } => true,
             _ => false,
         }
     }
@@ -406,7 +408,7 @@ impl Call {
     pub fn level(&self) -> FormatLevel {
         match self {
             Self::Submit(command) => command.level(),
-            Self::Sizes(_) => FormatLevel::V10,
+            Self::Sizes(_) | Self::SubmitFor(..) => FormatLevel::V10,
             _ => FormatLevel::OLDEST_SERVED,
         }
     }
@@ -461,6 +463,8 @@ pub enum Answer {
     /// Answers [`Call::DirPage`] if [`DirPage::waiting`] is not empty. The page grants nothing.
     DirPageWithWaiting(DirPage, crate::NameChanges),
     Sizes(SizeStep),
+    /// Answers [`Call::History`] if an entry has a caller, which needs format level 10.
+    HistoryWithActors(HistoryPage, Vec<Option<Actor>>),
 }
 
 impl Prefetched {

@@ -9,6 +9,7 @@ use crate::state::keys;
 use crate::state::record::BucketRecord;
 use crate::tracking::versions::trusted_time::TrustedTime;
 use crate::tracking::versions::{Head, Settings, Version};
+use holdfast_objstore_proto::caller::Caller;
 use holdfast_objstore_proto::meta::{Lifecycle, ObjectLock, Pass, Versioning};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use std::collections::BTreeMap;
@@ -35,8 +36,13 @@ pub(super) fn check(r: &mut Report, claims: &mut Claims) {
     });
 
     let mut older = Cursor::new(keys::VERSION);
-    heads.sorted().finish(|_, (row, head)| check_key(r, &row, &head, &buckets[&bucket_of(&row)], &mut older, claims));
+    let mut callers = Cursor::new(keys::VERSION_CALLER);
+    heads.sorted().finish(|_, (row, head)| {
+        check_key(r, &row, &head, &buckets[&bucket_of(&row)], &mut older, claims);
+        check_callers(r, &row, &head, &mut callers);
+    });
     older.finish(r);
+    callers.finish(r);
 
     r.count::<crate::files::paths::Pass>(keys::NAME_PASS);
     r.count::<crate::tracking::finished::Unfinished>(keys::UNFINISHED);
@@ -92,6 +98,16 @@ fn check_key(
     r.expect(is_ordered, || complaint(row, "are out of order"));
     r.expect(head.null.is_none() || has_null, || complaint(row, "lack their null version"));
     r.expect(settings.has_lock || !has_lock, || complaint(row, "cannot have locks"));
+}
+
+fn check_callers(r: &mut Report, row: &[u8], head: &Head, callers: &mut Cursor) {
+    let bucket = BucketId(bucket_of(row));
+    let prefix = keys::versions(bucket, head.number);
+    while let Some((key, _)) = callers.record_of::<Caller>(r, &prefix[1..]) {
+        let sequence = number(&key, 12);
+        let exists = sequence == head.current.sequence || r.has(&keys::version(bucket, head.number, sequence));
+        r.expect(exists, || complaint(row, "have a caller without its version"));
+    }
 }
 
 /// The settings of each bucket that has any, and the root of a flat one.

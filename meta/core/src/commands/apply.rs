@@ -11,6 +11,7 @@ use crate::storage::{packs, stripes};
 use crate::tracking::versions;
 use crate::{Kv, KvRead, StateError};
 use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_proto::caller::Caller;
 use holdfast_objstore_proto::meta::{Command, MetaError, QuotaShortage, Reply, Request, Sender, TimeNs};
 
 /// Applies one request at log `index`, which grows from call to call; `now` is the leader's stamp, which goes back when its clock is corrected.
@@ -30,12 +31,13 @@ pub fn apply_with(kv: &mut dyn Kv, index: u64, now: TimeNs, request: &Request) -
             Err(Fail::State(e)) => return Err(e),
         }
     }
+    let callers = request.callers.as_deref();
     let (reply, mut tx) = match &request.command {
-        Command::Batch(steps) if request.session != NOBODY => crate::commands::batch::apply(kv, ctx, steps)?,
+        Command::Batch(steps) if request.session != NOBODY => crate::commands::batch::apply(kv, ctx, steps, callers)?,
         Command::ReapOrphans { inos, chunks_max } if request.session == SERVICE_SESSION => {
             crate::commands::batch::reap(kv, ctx, inos, *chunks_max)?
         }
-        command => attempt(kv, ctx, command)?,
+        command => attempt(kv, ctx, command, callers.and_then(|callers| callers.at(0)))?,
     };
     if request.session != NOBODY {
         session::remember(&mut tx, request, &reply)?;
@@ -45,9 +47,9 @@ pub fn apply_with(kv: &mut dyn Kv, index: u64, now: TimeNs, request: &Request) -
 }
 
 /// Runs one command. The caller commits the transaction, also after a failure.
-pub(crate) fn attempt<'a>(kv: &'a mut dyn Kv, ctx: Ctx, command: &Command) -> Result<(Reply, Tx<'a>), StateError> {
+pub(crate) fn attempt<'a>(kv: &'a mut dyn Kv, ctx: Ctx, command: &Command, caller: Option<Caller>) -> Result<(Reply, Tx<'a>), StateError> {
     let mut tx = Tx::new(kv);
-    let reply = match run_and_settle(&mut tx, ctx, command) {
+    let reply = match run_and_settle(&mut tx, ctx, command, caller) {
         Ok(reply) => reply,
         Err(Fail::State(e)) => return Err(e),
         Err(Fail::Meta(e)) => {
@@ -63,7 +65,7 @@ pub(crate) fn attempt<'a>(kv: &'a mut dyn Kv, ctx: Ctx, command: &Command) -> Re
 pub fn quota_shortage(kv: &dyn KvRead, index: u64, now: TimeNs, request: &Request) -> Result<Option<QuotaShortage>, StateError> {
     let mut unchanged = Discarding(kv);
     let mut tx = Tx::new(&mut unchanged);
-    drop(split(run_and_settle(&mut tx, context(index, now, request), &request.command))?);
+    drop(split(run_and_settle(&mut tx, context(index, now, request), &request.command, None))?);
     Ok(tx.ledger.shortage)
 }
 
@@ -75,13 +77,14 @@ fn context(index: u64, now: TimeNs, request: &Request) -> Ctx {
     Ctx { index, now, leader_now: now, session: request.session, umask, is_queued: matches!(request.command, Command::Batch(_)) }
 }
 
-fn run_and_settle(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
-    tx.request = crate::tracking::events::request_of(command);
+fn run_and_settle(tx: &mut Tx, ctx: Ctx, command: &Command, caller: Option<Caller>) -> Done<Reply> {
+    tx.request = crate::tracking::events::request_of(command, caller);
     let enforced = crate::tracking::quota::enforced(tx, ctx, command)?;
     let reply = run(tx, ctx, command)?;
 
     crate::tracking::events::record_object_changes(tx, ctx, command)?;
     crate::tracking::finished::settle(tx, ctx)?;
+    crate::tracking::events::record_attribute_change(tx, ctx, command)?;
     crate::tracking::usage::settle(tx, enforced)?;
     // The outcomes of a batch have no times.
     Ok(if ctx.is_queued { reply } else { read_time::shown_in(tx, reply)? })

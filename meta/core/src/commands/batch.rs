@@ -9,17 +9,18 @@ use crate::state::tx::{Ctx, Effects, Tx};
 use crate::{Kv, StateError, format_level};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::InodeId;
+use holdfast_objstore_proto::caller::Callers;
 use holdfast_objstore_proto::meta::{BATCH_STEPS_MAX, Change, Command, MetaError, Outcome, Reply, Step};
 
 /// The returned transaction is empty, except for the effects of the steps.
-pub(crate) fn apply<'a>(kv: &'a mut dyn Kv, ctx: Ctx, steps: &[Step]) -> Result<(Reply, Tx<'a>), StateError> {
+pub(crate) fn apply<'a>(kv: &'a mut dyn Kv, ctx: Ctx, steps: &[Step], callers: Option<&Callers>) -> Result<(Reply, Tx<'a>), StateError> {
     if steps.len() > BATCH_STEPS_MAX {
         return Ok((Reply::Error(MetaError::Invalid(format!("a batch has at most {BATCH_STEPS_MAX} steps"))), Tx::new(kv)));
     }
 
     let (mut outcomes, mut all) = (Vec::with_capacity(steps.len()), Effects::default());
     let mut unpublished = Vec::new();
-    for step in steps {
+    for (index, step) in steps.iter().enumerate() {
         if step.change.replacement().is_some_and(|file| unpublished.contains(&file)) {
             outcomes.push(Outcome::Failed(MetaError::PublishRefused("the data of a replacement is not committed".into())));
             break;
@@ -33,7 +34,8 @@ pub(crate) fn apply<'a>(kv: &'a mut dyn Kv, ctx: Ctx, steps: &[Step]) -> Result<
             None => None,
         };
 
-        let (reply, mut tx) = attempt(kv, if is_publish { ctx } else { Ctx { now: step.at, ..ctx } }, &step.change.clone().into())?;
+        let caller = callers.and_then(|callers| callers.at(index));
+        let (reply, mut tx) = attempt(kv, if is_publish { ctx } else { Ctx { now: step.at, ..ctx } }, &step.change.clone().into(), caller)?;
         let has_failed = matches!(reply, Reply::Error(_));
         if let Some((before, time)) = shared_dir.filter(|_| !has_failed)
             && let Some(mut after) = load::<Inode>(&tx, &keys::inode(subject))?
@@ -74,7 +76,7 @@ pub(crate) fn reap<'a>(kv: &'a mut dyn Kv, ctx: Ctx, inos: &[InodeId], chunks_ma
     }
     let (mut done, mut all) = (true, Effects::default());
     for &ino in inos {
-        let (reply, tx) = attempt(kv, ctx, &Command::ReapOrphan { ino, chunks_max })?;
+        let (reply, tx) = attempt(kv, ctx, &Command::ReapOrphan { ino, chunks_max }, None)?;
         commit_into(tx, &mut all)?;
         done &= reply == Reply::Reaped { done: true };
     }

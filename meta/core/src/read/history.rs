@@ -5,6 +5,7 @@ use crate::commands::bucket;
 use crate::files::{dir, paths};
 use crate::state::fail::{Done, invalid, split};
 use crate::state::record::BucketRecord;
+use crate::tracking::callers;
 use crate::tracking::snapshot::reads::of_bucket;
 use crate::tracking::versions::tree::clearance::{self, Sight};
 use crate::tracking::versions::tree::{self, Key, directories, records};
@@ -89,7 +90,9 @@ impl<'a> Scope<'a> {
 
     /// A user sees a delete marker together with the version that it hides.
     pub fn sight(&self, history: &History, version: &Version) -> Done<Sight> {
-        let Some(user) = self.query.user else { return Ok(Sight::Own) };
+        // A flat bucket has no modes. A gateway asks as root, after its own check of the key's rights.
+        let user = self.query.user.filter(|user| !user.is_root || self.record.shape == Shape::Tree);
+        let Some(user) = user else { return Ok(Sight::Own) };
         let shown = match version.ino {
             Some(_) => Some(*version),
             None => history.below(self.kv, version.sequence, 1)?.pop(),
@@ -119,6 +122,7 @@ impl<'a> Scope<'a> {
             fate: None,
             is_nearest: false,
             reason: None,
+            caller: callers::of_version(self.kv, self.bucket, history.head.map_or(0, |head| head.number), version.sequence)?,
         })
     }
 

@@ -86,6 +86,7 @@ families! {
     0x6b LIFECYCLE "lifecycle" lifecycle(bucket: BucketId) => proto::meta::Lifecycle as "lifecycle rules";
     0x6c LIFECYCLE_PASS "lifecycle-pass" lifecycle_pass(bucket: BucketId) => proto::meta::Pass as "lifecycle pass";
     0x6d TRUSTED_TIME "trusted-time" => versions::trusted_time::TrustedTime as "trusted time";
+    0x6e VERSION_CALLER "version-caller" version_caller(bucket: BucketId, head: u64, sequence: u64) => proto::caller::Caller as "caller";
 
     0x70 CLUSTER_MAP "cluster-map" => proto::cluster::ClusterMap as "cluster map";
     0x71 CLUSTER_SECRETS "cluster-secrets" => proto::cluster::Secrets as "cluster secrets";

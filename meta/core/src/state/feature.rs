@@ -72,6 +72,8 @@ pub(crate) enum Feature {
     /// Root's `chown` passes quotas, an uncovered version must fit them, and a refusal names its quota.
     /// The default limit does not apply to the users that gateways run as.
     QuotaCallers,
+    /// Events and versions name who has made the change.
+    Callers,
 }
 
 impl Feature {
@@ -84,6 +86,7 @@ impl Feature {
             EventDetails | NumberedPromotions | SharedVersions | Undelete => FormatLevel::V7,
             CountedRenames | TeamRestores | OwnerQuotas | UniformEvents | UncoveredDirectories => FormatLevel::V8,
             EnclosedTeams | FastClasses | Compression | RootSquash | ReleasedOrphans | QuotaCallers => FormatLevel::V9,
+            Callers => FormatLevel::V10,
         }
     }
 }

@@ -35,7 +35,7 @@ pub(crate) struct Ctx {
 pub(crate) struct Tx<'a> {
     kv: &'a mut dyn Kv,
     writes: BTreeMap<RowKey, Option<Bytes>>,
-    /// The kind of request and its client, for events.
+    /// The kind of request, its client and its caller, for events and versions.
     pub request: Details,
     /// How the counters change.
     pub delta: Delta,

@@ -30,7 +30,7 @@ fn an_unknown_level_stops_the_replica_and_changes_nothing() {
     let mut w = World::new();
     let before = w.kv.clone();
     let command = Command::RaiseFormatLevel { level: FormatLevel::NEWEST.0 + 1 };
-    let request = Request { session: SERVICE_SESSION, epoch: SERVICE_EPOCH, seq: 0, acked: 0, command };
+    let request = Request { session: SERVICE_SESSION, epoch: SERVICE_EPOCH, seq: 0, acked: 0, command, callers: None };
     assert!(apply(&mut w.kv, w.index + 1, w.now, &request).is_err());
     assert_eq!(w.kv, before);
 }

@@ -71,7 +71,7 @@ impl Game {
     fn run(&mut self, command: Command) -> Reply {
         self.w.seq += 1;
         let (session, epoch, seq, acked) = (self.w.session, self.w.epoch, self.w.seq, self.w.seq.saturating_sub(UNACKED));
-        let request = Request { session, epoch, seq, acked, command: command.clone() };
+        let request = Request { session, epoch, seq, acked, command: command.clone(), callers: None };
         let what = format!("{command:?}");
         let reply = self.w.request(session, epoch, seq, acked, command);
         if !matches!(reply, Reply::Error(_)) {

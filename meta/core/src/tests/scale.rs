@@ -43,7 +43,7 @@ impl Kv for Counting<'_> {
 /// Keys read and rows written.
 pub(super) fn cost_of_service_command(w: &mut World, command: Command) -> (u64, u64) {
     w.index += 1;
-    let request = Request { session: crate::SERVICE_SESSION, epoch: crate::SERVICE_EPOCH, seq: 0, acked: 0, command };
+    let request = Request { session: crate::SERVICE_SESSION, epoch: crate::SERVICE_EPOCH, seq: 0, acked: 0, command, callers: None };
     let mut kv = Counting { kv: &mut w.kv, read: Cell::new(0), written: 0 };
     assert_eq!(apply(&mut kv, w.index, w.now, &request).expect("a sound state"), Reply::Done);
     (kv.read.get(), kv.written)
@@ -68,7 +68,7 @@ fn costs(w: &mut World, dir: InodeId, n: u32) -> [u64; 5] {
     let command = create(w, dir, n);
     w.seq += 1;
     w.index += 1;
-    let request = Request { session: w.session, epoch: w.epoch, seq: w.seq, acked: w.seq - 1, command };
+    let request = Request { session: w.session, epoch: w.epoch, seq: w.seq, acked: w.seq - 1, command, callers: None };
     let mut kv = Counting { kv: &mut w.kv, read: Cell::new(0), written: 0 };
     let Reply::Attr(attr) = apply(&mut kv, w.index, w.now, &request).expect("a sound state") else { panic!("it was created") };
     let (created, written) = (kv.read.replace(0), kv.written);

@@ -213,7 +213,7 @@ fn listing_reads_the_same_with_one_and_with_a_thousand_old_versions() {
         }
 
         let put = Command::PutObject(w.put(bucket, "a", 100));
-        let request = Request { session: w.session, epoch: w.epoch, seq: w.seq + 1, acked: 0, command: put };
+        let request = Request { session: w.session, epoch: w.epoch, seq: w.seq + 1, acked: 0, command: put, callers: None };
         let mut kv = Counting { kv: &mut w.kv, read: 0.into(), written: 0 };
 
         assert_eq!(read::list(&kv, bucket, &ListQuery { keys_max: 1000, ..Default::default() }).unwrap().unwrap().items.len(), 3);

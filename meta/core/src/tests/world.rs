@@ -79,7 +79,7 @@ impl World {
     pub fn request(&mut self, session: SessionId, epoch: SessionEpoch, seq: u64, acked: u64, command: Command) -> Reply {
         self.index += 1;
         self.now += 10;
-        let request = Request { session, epoch, seq, acked, command: command.clone() };
+        let request = Request { session, epoch, seq, acked, command: command.clone(), callers: None };
         let (reply, effects) = apply_with(&mut self.kv, self.index, self.now, &request).unwrap();
         for id in effects.freed {
             assert!(self.staged.remove(&id).is_some(), "{id} was freed and not staged");

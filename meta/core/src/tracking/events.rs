@@ -3,6 +3,7 @@
 //! An event is written in the transaction of its change. No consumer can make that transaction fail.
 //! The leader decides when to deliver and to trim.
 
+mod attributes;
 mod cause;
 mod deletions;
 mod delivery;
@@ -12,6 +13,7 @@ mod read;
 mod tree;
 mod webhooks;
 
+pub(crate) use attributes::record_attribute_change;
 pub(crate) use cause::{info_without_marks, request_of, without_marks};
 pub(crate) use deletions::{record_deleted_version, record_marker_without_file};
 pub(crate) use delivery::{Positions, Rules};

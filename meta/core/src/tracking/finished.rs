@@ -18,9 +18,11 @@ use crate::state::kv::rows;
 use crate::state::record::{BucketRecord, Inode, decode, encode, load};
 use crate::state::tx::{Ctx, Tx};
 use crate::state::{keys, level};
+use crate::tracking::callers::acting_for;
 use crate::tracking::events::record_path_change as report;
 use crate::tracking::versions::{History, Settings, tree};
 use crate::{KvRead, StateError, format_level};
+use holdfast_objstore_proto::caller::Caller;
 use holdfast_objstore_proto::meta::{HISTORY_ITEMS_MAX, HistoryChange, Kind, MetaResult, Name, Reply, Selection, Shape, TimeNs, VersionId};
 use holdfast_objstore_proto::{BucketId, InodeId, SessionId};
 use serde::{Deserialize, Serialize};
@@ -44,6 +46,9 @@ pub struct Unfinished {
     pub is_incomplete: bool,
     /// For a file with many names: the number of the data that is being finished, and the row of the next name.
     progress: Option<(u64, Name)>,
+    /// The last writer, from format level 10 on. Without one, the record ends before this field.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "holdfast_objstore_proto::caller::if_present")]
+    pub caller: Option<Caller>,
 }
 
 /// A tree that takes writes, and that keeps versions or events.
@@ -79,7 +84,7 @@ pub(crate) enum What<'a> {
     },
 }
 
-fn is_watched(kv: &dyn KvRead, bucket: BucketId) -> Result<bool, StateError> {
+pub(crate) fn is_watched(kv: &dyn KvRead, bucket: BucketId) -> Result<bool, StateError> {
     Ok(Settings::of(kv, bucket)?.is_versioned() || crate::tracking::events::is_recording(kv, bucket)?)
 }
 
@@ -121,8 +126,15 @@ pub fn backlog(kv: &dyn KvRead) -> Result<Backlog, StateError> {
 }
 
 fn begin(tx: &mut Tx, ctx: Ctx, ino: InodeId, is_new: bool) {
-    let row =
-        Unfinished { since: ctx.leader_now, writer: ctx.session, is_new, is_unreported: is_new, is_incomplete: false, progress: None };
+    let row = Unfinished {
+        since: ctx.leader_now,
+        writer: ctx.session,
+        is_new,
+        is_unreported: is_new,
+        is_incomplete: false,
+        progress: None,
+        caller: tx.request.caller.clone(),
+    };
     tx.put(keys::unfinished(ino), encode(&row));
     tx.effects.has_tree_work = true;
 }
@@ -161,8 +173,9 @@ pub(crate) fn before_write(tx: &mut Tx, ctx: Ctx, ino: InodeId, inode: &mut Inod
             Some(row) => {
                 // A file that has been emptied holds nothing of the writer that was cut off.
                 let is_incomplete = row.is_incomplete && inode.size > 0;
-                if (row.writer, row.is_incomplete) != (ctx.session, is_incomplete) {
-                    tx.put(keys::unfinished(ino), encode(&Unfinished { writer: ctx.session, is_incomplete, ..row }));
+                let caller = tx.request.caller.clone();
+                if (row.writer, row.is_incomplete, &row.caller) != (ctx.session, is_incomplete, &caller) {
+                    tx.put(keys::unfinished(ino), encode(&Unfinished { writer: ctx.session, is_incomplete, caller, ..row }));
                 }
             }
             None => {
@@ -305,7 +318,8 @@ fn finish(tx: &mut Tx, ctx: Ctx, ino: InodeId, number: u64, names_left: &mut usi
             *names_left -= 1;
             let Some(path) = paths::path(tx, watched.record.root, link.dir, &link.name)? else { continue };
             let version = tree::keep_found(tx, ctx, &watched, &path, ino, ctx.leader_now)?;
-            report(tx, ctx, watched.id, &PathChange { path: &path, ino, kind: Kind::File, what: What::Finished, version })?;
+            let change = PathChange { path: &path, ino, kind: Kind::File, what: What::Finished, version };
+            acting_for(tx, row.caller.clone(), |tx| report(tx, ctx, watched.id, &change))?;
         }
     }
 

@@ -58,8 +58,8 @@ pub async fn recover_group(
 
     superblock::write_restored(&*disk, dir, cluster)?;
     let command = Command::RaiseIncarnation { at_least: incarnation_at(clock.wall_ns().max(wall_ns)) };
-    let raise =
-        encode_request(&Request { session: SERVICE_SESSION, epoch: SERVICE_EPOCH, seq: 0, acked: 0, command }).map_err(StateError::new)?;
+    let raise = encode_request(&Request { session: SERVICE_SESSION, epoch: SERVICE_EPOCH, seq: 0, acked: 0, command, callers: None })
+        .map_err(StateError::new)?;
     let log = raft::Config { create: false, group: None, recover: Some(raise), ..log };
     raft::open(disk, vec![wal], log, clock, state.clone()).await?.shutdown().await;
     state.close().await?;

@@ -202,7 +202,7 @@ impl<'a> Restoring<'a> {
         // Small writes that no pack has go into the new log, where the state looks for them.
         for piece in pieces(staged) {
             let command = Command::Restage { inline: piece };
-            let request = Request { session: SERVICE_SESSION, epoch: SERVICE_EPOCH, seq: 0, acked: 0, command };
+            let request = Request { session: SERVICE_SESSION, epoch: SERVICE_EPOCH, seq: 0, acked: 0, command, callers: None };
             log.propose(encode_request(&request).map_err(StateError::new)?).await?;
         }
         log.shutdown().await;

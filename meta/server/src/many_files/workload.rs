@@ -160,7 +160,7 @@ impl Workload {
     fn apply(&mut self, state: &State, (session, epoch): (SessionId, SessionEpoch), seq: u64, command: Command) -> Result<Reply> {
         self.index += 1;
         block_on(state.room())?;
-        let command = encode_request(&Request { session, epoch, seq, acked: seq.saturating_sub(1), command })?;
+        let command = encode_request(&Request { session, epoch, seq, acked: seq.saturating_sub(1), command, callers: None })?;
         let replies = state.apply(&[Entry { index: self.index, now_ns: NOW_NS, command }], sole_member_tail(NODE, self.index, NOW_NS))?;
         let reply = decode_reply(&replies[0])?;
         if let Reply::Error(error) = reply { Err(error.into()) } else { Ok(reply) }

@@ -1,5 +1,6 @@
 //! The path of a change to the log, and the steps that precede it.
 
+pub(super) mod callers;
 pub(super) mod class;
 pub(super) mod history;
 pub(super) mod leftovers;

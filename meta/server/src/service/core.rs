@@ -271,7 +271,8 @@ impl Core {
 
     /// A command of the service itself; safe to repeat.
     pub(crate) async fn propose_own(&self, command: Command) -> MetaResult<Reply> {
-        self.propose(&Request { session: SERVICE_SESSION, epoch: SERVICE_EPOCH, seq: 0, acked: 0, command }).await
+        let callers = self.callers_of(None, &command, Default::default())?;
+        self.propose(&Request { session: SERVICE_SESSION, epoch: SERVICE_EPOCH, seq: 0, acked: 0, command, callers }).await
     }
 
     /// The same for one of many steps. It waits for space in the overlays, and lets requests go first.

@@ -25,7 +25,7 @@ impl Service {
     pub async fn commit_as(&self, id: SessionId, command: Command) -> MetaResult<Reply> {
         let session = self.core.sessions.lock()[&id].clone();
         let Number { seq, acked } = session.next_number().await;
-        let reply = self.core.propose(&Request { session: id, epoch: session.epoch, seq, acked, command }).await;
+        let reply = self.core.propose(&Request { session: id, epoch: session.epoch, seq, acked, command, callers: None }).await;
         session.answered(seq);
         reply
     }

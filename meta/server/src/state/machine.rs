@@ -179,7 +179,7 @@ mod tests {
     fn any_bytes_decode_to_a_value_or_an_error() {
         let info = ObjectInfo { headers: vec![("content-type".into(), "text/plain".into())], ..ObjectInfo::default() };
         let command = Command::CreateUpload { bucket: BucketId(3), key: Bytes::from_static(b"key"), info };
-        let request = Request { session: SessionId(7), epoch: SessionEpoch(1), seq: 9, acked: 8, command };
+        let request = Request { session: SessionId(7), epoch: SessionEpoch(1), seq: 9, acked: 8, command, callers: None };
         let whole = encode_request(&request).expect("encodes");
         assert_eq!(decode::<Request>(&whole), Ok(request));
         let mut rng = Rng::new(1);

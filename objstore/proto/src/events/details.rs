@@ -3,6 +3,7 @@
 //! Format level 6 stored only a [`Cause`] in this place. Details without a user agent and headers keep that encoding.
 
 use super::Cause;
+use crate::caller::Caller;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -13,6 +14,8 @@ pub struct Details {
     pub user_agent: String,
     /// The stored headers of the object that the name now leads to. They include its tags, on which a reader's rights may depend.
     pub headers: Vec<(String, String)>,
+    /// From format level 10 on.
+    pub caller: Option<Caller>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -23,6 +26,7 @@ enum Encoded {
     Upload,
     Expiry,
     Detailed { cause: Cause, user_agent: String, headers: Vec<(String, String)> },
+    WithCaller { cause: Cause, user_agent: String, headers: Vec<(String, String)>, caller: Caller },
 }
 
 impl From<Encoded> for Details {
@@ -33,14 +37,20 @@ impl From<Encoded> for Details {
             Encoded::Copy => Cause::Copy,
             Encoded::Upload => Cause::Upload,
             Encoded::Expiry => Cause::Expiry,
-            Encoded::Detailed { cause, user_agent, headers } => return Details { cause, user_agent, headers },
+            Encoded::Detailed { cause, user_agent, headers } => return Details { cause, user_agent, headers, caller: None },
+            Encoded::WithCaller { cause, user_agent, headers, caller } => {
+                return Details { cause, user_agent, headers, caller: Some(caller) };
+            }
         };
         Details { cause, ..Details::default() }
     }
 }
 
 impl From<Details> for Encoded {
-    fn from(Details { cause, user_agent, headers }: Details) -> Self {
+    fn from(Details { cause, user_agent, headers, caller }: Details) -> Self {
+        if let Some(caller) = caller {
+            return Encoded::WithCaller { cause, user_agent, headers, caller };
+        }
         match cause {
             _ if !user_agent.is_empty() || !headers.is_empty() => Encoded::Detailed { cause, user_agent, headers },
             Cause::Plain => Encoded::Plain,

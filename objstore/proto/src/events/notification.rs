@@ -1,6 +1,7 @@
 //! What S3 clients see of an event, and the rules and filters that select it.
 
 use super::{Action, Cause, Event, Syntax};
+use crate::caller::Actor;
 use crate::meta::{Kind, TimeNs, VersionId};
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +38,8 @@ pub struct Notification {
     pub user_agent: String,
     /// Those of a new object. `None` unless the filter shows them.
     pub headers: Option<Vec<(String, String)>>,
+    /// `None` unless the filter shows metadata.
+    pub actor: Option<Actor>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,6 +118,7 @@ impl Filter {
             }
             Action::MarkerCreated => pass(if is_expiry { N::ExpiredWithMarker } else { N::DeleteMarkerCreated }, &event.path),
             Action::Created | Action::Renamed { .. } | Action::Uncovered | Action::Discarded | Action::LeftWithDirectory => None,
+            Action::AttributesChanged => None,
         };
 
         if event.content.is_none() || !matches!(action, Action::Created | Action::Renamed { .. }) {
@@ -153,6 +157,7 @@ impl Filter {
             is_incomplete: event.is_incomplete,
             user_agent: event.details.user_agent.clone(),
             headers: shows_headers.then(|| event.details.headers.clone()),
+            actor: event.details.caller.as_ref().filter(|_| self.shows.metadata).map(|caller| caller.actor.clone()),
         })
     }
 }

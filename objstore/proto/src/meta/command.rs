@@ -15,6 +15,9 @@ pub struct Request {
     pub seq: u64,
     pub acked: u64,
     pub command: Command,
+    /// Only in a bucket with events or versions, and from format level 10 on. Without them, the request ends before this field.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "crate::caller::if_present")]
+    pub callers: Option<Box<crate::caller::Callers>>,
 }
 
 /// Who asks, for new inodes.

@@ -1,6 +1,7 @@
 //! The pages of `holdfast versions`, and the requests that a user makes for them through a mount.
 
 use super::{Kind, Name, TimeNs, VersionId};
+use crate::caller::{Actor, Caller};
 use crate::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};
 
@@ -51,6 +52,24 @@ pub struct HistoryEntry {
     pub is_nearest: bool,
     /// Why the version does not return, or what differs when it does.
     pub reason: Option<String>,
+    /// Only its actor leaves the leader for a client, beside the page. See [`actors_of`].
+    #[serde(skip)]
+    pub caller: Option<Caller>,
+}
+
+/// The actor of each entry. Empty if none has one, as is always so below format level 10.
+pub fn actors_of(entries: &[HistoryEntry]) -> Vec<Option<Actor>> {
+    if entries.iter().all(|entry| entry.caller.is_none()) {
+        return Vec::new();
+    }
+    entries.iter().map(|entry| entry.caller.as_ref().map(|caller| caller.actor.clone())).collect()
+}
+
+/// The inverse of [`actors_of`].
+pub fn set_actors(entries: &mut [HistoryEntry], actors: Vec<Option<Actor>>) {
+    for (entry, actor) in entries.iter_mut().zip(actors) {
+        entry.caller = actor.map(Caller::from);
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -145,11 +164,23 @@ impl UserRequest {
 }
 
 impl UserReply {
+    /// The actors follow the reply, where an older program ignores them.
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_vec(self).expect("a reply encodes")
+        let mut bytes = postcard::to_vec(self).expect("a reply encodes");
+        let actors = if let Self::Page { entries, .. } = self { actors_of(entries) } else { Vec::new() };
+        if !actors.is_empty() {
+            bytes.extend(postcard::to_vec(&actors).expect("actors encode"));
+        }
+        bytes
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        postcard::from_bytes(bytes).ok()
+        let (mut reply, rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
+        if let Self::Page { entries, .. } = &mut reply
+            && !rest.is_empty()
+        {
+            set_actors(entries, postcard::from_bytes(rest).ok()?);
+        }
+        Some(reply)
     }
 }

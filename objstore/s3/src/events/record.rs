@@ -1,4 +1,4 @@
-//! A notification as JSON. Of the writer, only MinIO's records name the user agent. The other fields are there for strict parsers.
+//! A notification as JSON. Only MinIO's records name the user agent. The fields without a value are there for strict parsers.
 //!
 //! | Receiver | `eventName` | The key `a b/c+` |
 //! |---|---|---|
@@ -66,6 +66,7 @@ fn minio_record(bucket: &str, rule_id: &str, key: &str, notification: &Notificat
         object["incomplete"] = true.into();
     }
 
+    let principal = notification.actor.as_ref().map_or_else(String::new, ToString::to_string);
     let time_ns = notification.time.max(0).unsigned_abs();
     json!({
         "eventVersion": "2.0",
@@ -73,7 +74,7 @@ fn minio_record(bucket: &str, rule_id: &str, key: &str, notification: &Notificat
         "awsRegion": "",
         "eventTime": format!("{}.{:03}Z", date::iso(time_ns).trim_end_matches('Z'), time_ns / 1_000_000 % 1000),
         "eventName": format!("s3:{}", names::name(names::as_in_minio(notification.kind))),
-        "userIdentity": { "principalId": "" },
+        "userIdentity": { "principalId": principal },
         "requestParameters": { "sourceIPAddress": UNKNOWN_ADDRESS },
         "responseElements": { "x-amz-request-id": "", "x-amz-id-2": "" },
         "s3": {

@@ -111,6 +111,8 @@ pub(super) enum Question<'a> {
     Rights { prefix: &'a str },
     /// `GET /?console-folders`, or the same for one bucket.
     OwnFolders,
+    /// `GET /BUCKET?console-callers=KEY`
+    Callers { key: &'a str },
 }
 
 pub(super) fn question<'a>(head: &Parts, query: &'a Query<'_>) -> Option<Question<'a>> {
@@ -121,6 +123,7 @@ pub(super) fn question<'a>(head: &Parts, query: &'a Query<'_>) -> Option<Questio
         .get("console-rights")
         .map(|prefix| Question::Rights { prefix })
         .or_else(|| query.get("console-folders").map(|_| Question::OwnFolders))
+        .or_else(|| query.get("console-callers").map(|key| Question::Callers { key }))
 }
 
 pub(super) async fn answer_question(frontend: &Frontend, head: &Parts, question: Question<'_>) -> S3Result<Response<Body>> {
@@ -138,6 +141,13 @@ pub(super) async fn answer_question(frontend: &Frontend, head: &Parts, question:
         Question::OwnFolders => {
             crate::access_log::note(&head.extensions, Some("console_folders"));
             folder::own_folders(&frontend.door.0, head, bucket).await?
+        }
+        Question::Callers { key } => {
+            crate::access_log::note(&head.extensions, Some("console_callers"));
+            let bucket = bucket.filter(|_| (1..=PREFIX_BYTES_MAX).contains(&key.len()));
+            let bucket =
+                bucket.ok_or_else(|| s3_error!(InvalidArgument, "Name a bucket, and a key of at most {PREFIX_BYTES_MAX} bytes."))?;
+            crate::events::callers::of_versions(&frontend.door.0, head, bucket, key).await?
         }
     };
     Ok(Response::new(Body::from(reply.to_string())))

@@ -142,7 +142,15 @@ impl Listener {
         for (number, event) in update.page.numbered().filter(|(number, _)| *number >= first) {
             let selected = self.options.filter.select_for_listener(number, event).into_iter().flatten();
             for mut found in selected.filter(|found| !update.is_outdated(found)) {
-                found.headers.take_if(|stored| !self.access.may_read(&self.head.extensions, &self.head.headers, &found.key, stored));
+                let Parts { extensions, headers, .. } = &self.head;
+                let may_read = match &found.headers {
+                    Some(stored) => self.access.may_read(extensions, headers, &found.key, stored),
+                    None => found.actor.is_some() && self.access.may_read_any_version(extensions, headers, &found.key),
+                };
+                if !may_read {
+                    found.headers = None;
+                    found.actor = None;
+                }
                 lines += &record::listener_line(&self.bucket, &found);
             }
             self.subscription.first = number.saturating_add(1);

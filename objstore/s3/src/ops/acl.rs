@@ -1,6 +1,6 @@
 //! ACLs of objects and buckets.
 
-use crate::access::Access;
+use crate::access::{Access, Caller};
 use crate::acl::Acl;
 use crate::door::Inner;
 use crate::info::owner;
@@ -27,7 +27,9 @@ pub async fn get(door: &Inner, r: S3Request<GetObjectAclInput>) -> S3Result<S3Re
 
 pub async fn put(door: &Inner, r: S3Request<PutObjectAclInput>) -> S3Result<S3Response<PutObjectAclOutput>> {
     let acl = requested(&r.headers, r.input.access_control_policy.as_ref())?;
-    Setting::Acl.set_on_object(door, &r.input.bucket, &r.input.key, r.input.version_id.as_deref(), acl.stored()).await?;
+    Setting::Acl
+        .set_on_object(door, Caller::of(&r.extensions), &r.input.bucket, &r.input.key, r.input.version_id.as_deref(), acl.stored())
+        .await?;
     Ok(S3Response::new(Default::default()))
 }
 

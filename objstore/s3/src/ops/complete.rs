@@ -110,7 +110,7 @@ pub async fn complete(
         part_bytes_min: door.config.part_bytes_min,
         condition,
     };
-    let committed = door.commit(&session, caller.with_umask(command)).await;
+    let committed = door.commit_for(Some(caller), &session, caller.with_umask(command)).await;
     conditions.check_conflict(&committed)?;
     let Written { etag, version_id, expiration, .. } = committed.map_err(error::meta)?.try_into()?;
     // The remembered answer is only for a client that knows the parts. Another could guess the id of an upload to a foreign key.

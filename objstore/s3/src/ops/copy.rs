@@ -139,13 +139,13 @@ pub async fn object(door: &Arc<Inner>, r: S3Request<CopyObjectInput>) -> S3Resul
         let copied = match body {
             None => {
                 let copy_from = (!empty).then_some((attr.ino, attr.change));
-                door.commit(&session, caller.with_umask(Command::PutObject(PutObject { copy_from, ..put }))).await
+                door.commit_for(Some(caller), &session, caller.with_umask(Command::PutObject(PutObject { copy_from, ..put }))).await
             }
             Some(body) => {
                 let command = |stripes| {
                     caller.with_umask(Command::PutObject(PutObject { extents: body.extents, stripes, inline: body.inline, ..put }))
                 };
-                body.stripes.commit(&session, command).await
+                body.stripes.commit_for(Some(caller), &session, command).await
             }
         };
         write_conditions.check_conflict(&copied)?;

@@ -1,6 +1,6 @@
 //! DELETE of one object and of many.
 
-use crate::access::Access;
+use crate::access::{Access, Caller};
 use crate::characters::legible;
 use crate::conditions::WriteConditions;
 use crate::door::{Inner, Session};
@@ -23,8 +23,8 @@ pub async fn one(door: &Arc<Inner>, r: S3Request<DeleteObjectInput>) -> S3Result
     let governance = access.governance(&i.key, i.version_id.as_deref(), None, i.bypass_governance_retention);
     let session = door.session().await?;
     let bucket = access.bucket()?;
-    let user_agent = events::user_agent(&r.extensions, &r.headers);
-    let marker = remove(door, &session, &bucket, (&i.key, i.version_id.as_deref()), condition, governance, user_agent).await?;
+    let sender = (Caller::of(&r.extensions), events::user_agent(&r.extensions, &r.headers));
+    let marker = remove(door, &session, &bucket, (&i.key, i.version_id.as_deref()), condition, governance, sender).await?;
     let (delete_marker, version_id) = (marker.map(|_| true), marker.map(|id| id.to_string()).or(i.version_id));
     Ok(S3Response::new(DeleteObjectOutput { delete_marker, version_id, request_charged: None }))
 }
@@ -37,7 +37,7 @@ async fn remove(
     (key, version): (&str, Option<&str>),
     condition: Condition,
     governance: Governance,
-    user_agent: Option<String>,
+    (caller, user_agent): (&Caller, Option<String>),
 ) -> S3Result<Option<VersionId>> {
     let version = versioning::parse_id(version)?;
     let command = if version.is_some() {
@@ -48,15 +48,15 @@ async fn remove(
             None => Command::DeleteObject { bucket: bucket.id, key: super::key(key), condition },
         }
     };
-    let reply = door.commit(session, command).await.map_err(error::meta)?;
+    let reply = door.commit_for(Some(caller), session, command).await.map_err(error::meta)?;
     if key.ends_with('/') && matches!(reply, Reply::MarkerAdded(_) | Reply::Removed { ino: Some(_) }) {
-        Box::pin(directories::remove_after_key(door, session, bucket, key)).await?;
+        Box::pin(directories::remove_after_key(door, caller, session, bucket, key)).await?;
     }
     match reply {
         Reply::MarkerAdded(marker) => Ok(Some(marker)),
         Reply::VersionRemoved { was_marker } => Ok(version.filter(|_| was_marker)),
         Reply::Removed { ino: None } if key.ends_with('/') => {
-            Box::pin(directories::remove_if_empty(door, session, bucket, key)).await.map(|()| None)
+            Box::pin(directories::remove_if_empty(door, caller, session, bucket, key)).await.map(|()| None)
         }
         _ => Ok(None),
     }
@@ -81,6 +81,7 @@ pub async fn many(door: &Arc<Inner>, r: S3Request<DeleteObjectsInput>) -> S3Resu
     let quiet = delete.quiet.unwrap_or(false);
     let bypass = r.input.bypass_governance_retention;
     let user_agent = events::user_agent(&r.extensions, &r.headers);
+    let caller = Caller::of(&r.extensions);
     let done: Vec<(ObjectIdentifier, S3Result<Option<VersionId>>)> = stream::iter(delete.objects)
         .map(|o| {
             let (door, session, bucket) = (door.clone(), session.clone(), &bucket);
@@ -90,7 +91,7 @@ pub async fn many(door: &Arc<Inner>, r: S3Request<DeleteObjectsInput>) -> S3Resu
                 let result = match access.check_deletion(&door, &o.key, version, etag).await.and_then(|()| condition_of(&o)) {
                     Ok(condition) => {
                         let governance = access.governance(&o.key, version, etag, bypass);
-                        remove(&door, &session, bucket, (&o.key, version), condition, governance, user_agent).await
+                        remove(&door, &session, bucket, (&o.key, version), condition, governance, (caller, user_agent)).await
                     }
                     Err(e) => Err(e),
                 };

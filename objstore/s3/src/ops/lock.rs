@@ -1,6 +1,6 @@
 //! Object lock: a bucket's configuration, and the retention and legal hold of a version.
 
-use crate::access::Access;
+use crate::access::{Access, Caller};
 use crate::door::Inner;
 use crate::{error, lock, versioning};
 use holdfast_objstore_proto::meta::{self, MetaError, ObjectLock, ProtectionChange, RetentionMode, RetentionPeriod, VersionChange};
@@ -69,9 +69,9 @@ fn not_set(what: &str) -> S3Error {
     error::custom("NoSuchObjectLockConfiguration", 404, format!("The version has no {what}."))
 }
 
-async fn change(door: &Inner, bucket: &str, key: &str, version: Option<&str>, change: VersionChange) -> S3Result<()> {
+async fn change(door: &Inner, caller: &Caller, bucket: &str, key: &str, version: Option<&str>, change: VersionChange) -> S3Result<()> {
     let bucket = door.bucket(&*door.session().await?, bucket).await?;
-    versioning::change(door, &bucket, key, versioning::parse_id(version)?, change).await.map(drop)
+    versioning::change(door, caller, &bucket, key, versioning::parse_id(version)?, change).await.map(drop)
 }
 
 pub async fn get_retention(door: &Inner, r: S3Request<GetObjectRetentionInput>) -> S3Result<S3Response<GetObjectRetentionOutput>> {
@@ -93,7 +93,8 @@ pub async fn put_retention(door: &Inner, r: S3Request<PutObjectRetentionInput>) 
         _ => return Err(s3_error!(MalformedXML, "A Retention has both Mode and RetainUntilDate, or neither.")),
     };
     let governance = Access::of(&r.extensions)?.governance(&i.key, i.version_id.as_deref(), None, i.bypass_governance_retention);
-    change(door, &i.bucket, &i.key, i.version_id.as_deref(), VersionChange::Retention { retention, governance }).await?;
+    change(door, Caller::of(&r.extensions), &i.bucket, &i.key, i.version_id.as_deref(), VersionChange::Retention { retention, governance })
+        .await?;
     Ok(S3Response::new(Default::default()))
 }
 
@@ -111,6 +112,6 @@ pub async fn put_hold(door: &Inner, r: S3Request<PutObjectLegalHoldInput>) -> S3
     let i = r.input;
     let is_on =
         i.legal_hold.and_then(|hold| lock::hold(hold.status?.as_str())).ok_or_else(|| s3_error!(MalformedXML, "Status is ON or OFF."))?;
-    change(door, &i.bucket, &i.key, i.version_id.as_deref(), VersionChange::LegalHold(is_on)).await?;
+    change(door, Caller::of(&r.extensions), &i.bucket, &i.key, i.version_id.as_deref(), VersionChange::LegalHold(is_on)).await?;
     Ok(S3Response::new(Default::default()))
 }

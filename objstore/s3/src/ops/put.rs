@@ -68,7 +68,7 @@ pub async fn put(door: &Arc<Inner>, r: S3Request<PutObjectInput>) -> S3Result<S3
             copy_from: None,
         }))
     };
-    let committed = body.stripes.commit(&session, command).await;
+    let committed = body.stripes.commit_for(Some(caller), &session, command).await;
     conditions.check_conflict(&committed)?;
     let Written { etag, version_id, expiration, .. } = match committed {
         Ok(reply) => reply.try_into()?,

@@ -1,6 +1,6 @@
 //! Tags of objects and buckets.
 
-use crate::access::Access;
+use crate::access::{Access, Caller};
 use crate::door::Inner;
 use crate::error;
 use crate::settings::Setting;
@@ -17,12 +17,16 @@ pub async fn get(door: &Inner, r: S3Request<GetObjectTaggingInput>) -> S3Result<
 
 pub async fn put(door: &Inner, r: S3Request<PutObjectTaggingInput>) -> S3Result<S3Response<PutObjectTaggingOutput>> {
     let tags = Tags::from_set(r.input.tagging.tag_set, OBJECT_TAGS_MAX)?;
-    let version_id = Setting::Tags.set_on_object(door, &r.input.bucket, &r.input.key, r.input.version_id.as_deref(), tags.stored()).await?;
+    let version_id = Setting::Tags
+        .set_on_object(door, Caller::of(&r.extensions), &r.input.bucket, &r.input.key, r.input.version_id.as_deref(), tags.stored())
+        .await?;
     Ok(S3Response::new(PutObjectTaggingOutput { version_id }))
 }
 
 pub async fn delete(door: &Inner, r: S3Request<DeleteObjectTaggingInput>) -> S3Result<S3Response<DeleteObjectTaggingOutput>> {
-    let version_id = Setting::Tags.set_on_object(door, &r.input.bucket, &r.input.key, r.input.version_id.as_deref(), None).await?;
+    let version_id = Setting::Tags
+        .set_on_object(door, Caller::of(&r.extensions), &r.input.bucket, &r.input.key, r.input.version_id.as_deref(), None)
+        .await?;
     Ok(S3Response::new(DeleteObjectTaggingOutput { version_id }))
 }
 

@@ -199,7 +199,7 @@ impl Feed {
             }
         };
         match &event.action {
-            Action::VersionRemoved | Action::ObjectRemoved => return,
+            Action::VersionRemoved | Action::ObjectRemoved | Action::AttributesChanged => return,
             Action::LeftWithDirectory if event.kind == Kind::Dir => return,
             Action::Removed | Action::MarkerCreated | Action::Discarded | Action::LeftWithDirectory => return remove(&event.path),
             Action::Renamed { from } => remove(from),

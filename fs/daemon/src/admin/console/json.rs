@@ -28,6 +28,7 @@ pub static METHODS: &[Method] = &[
     of::<api::PlanRestoreRequest>(),
     of::<api::RestoreSnapshotRequest>(),
     of::<api::KeepVersionsRequest>(),
+    of::<api::ListVersionsRequest>(),
     of::<api::RestoreVersionsRequest>(),
     of::<api::RestoreSelectedVersionsRequest>(),
     of::<api::ListSchedulesRequest>(),

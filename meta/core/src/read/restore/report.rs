@@ -65,5 +65,6 @@ fn summary(path: Name, fate: Fate, is_readable: bool) -> HistoryEntry {
         fate: Some(fate),
         is_nearest: false,
         reason: Some(reason.into()),
+        caller: None,
     }
 }

@@ -1,10 +1,11 @@
 //! The request behind a command. A gateway marks a form, a copy and the client's name among the new object's headers.
 
+use holdfast_objstore_proto::caller::Caller;
 use holdfast_objstore_proto::events::{AGENT_HEADER, COPY_HEADER, Cause, Details, FORM_HEADER};
 use holdfast_objstore_proto::meta::{Command, ObjectInfo, PutObject};
 use std::borrow::Cow;
 
-pub(crate) fn request_of(command: &Command) -> Details {
+pub(crate) fn request_of(command: &Command, caller: Option<Caller>) -> Details {
     let (cause, user_agent) = match command {
         Command::PutObject(put) | Command::PutObjectWithUmask(put, _) => {
             (put.info.headers.iter().find_map(marked_cause).unwrap_or_default(), marked_agent(&put.info))
@@ -14,7 +15,7 @@ pub(crate) fn request_of(command: &Command) -> Details {
         Command::Expire(_) => (Cause::Expiry, ""),
         _ => (Cause::Plain, ""),
     };
-    Details { cause, user_agent: user_agent.into(), headers: Vec::new() }
+    Details { cause, user_agent: user_agent.into(), headers: Vec::new(), caller }
 }
 
 pub(crate) fn without_marks(put: &PutObject) -> Cow<'_, PutObject> {

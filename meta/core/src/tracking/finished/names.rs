@@ -9,6 +9,7 @@ use crate::state::feature::{Feature, Features};
 use crate::state::record::{Dentry, Inode, encode};
 use crate::state::tx::{Ctx, Tx};
 use crate::state::{keys, level};
+use crate::tracking::callers::acting_for;
 use crate::tracking::versions::Leaving;
 use crate::tracking::versions::tree::{self, Recording, Removal, openings, records};
 use holdfast_objstore_proto::meta::{Kind, Name};
@@ -122,7 +123,9 @@ fn depart(tx: &mut Tx, ctx: Ctx, watched: &Watched, path: &Name, old: Dentry, ne
         }
     } else if watched.has_versions {
         for (former, left) in walk::formers(tx, watched.id, path)?.into_iter().take(walk::RECORDED_FORMERS_MAX) {
-            records::keep(tx, ctx, watched, &former, old.ino, is_young, Removal::dated(left, tree::moved(&former, path)))?;
+            let mover = walk::mover_to(tx, watched.id, path)?;
+            let moved = Removal::dated(left, tree::moved(&former, path));
+            acting_for(tx, mover, |tx| records::keep(tx, ctx, watched, &former, old.ino, is_young, moved))?;
         }
         records::keep(tx, ctx, watched, path, old.ino, is_young, removal)?;
         if inode.is_dir() {
@@ -143,7 +146,7 @@ fn arrive(tx: &mut Tx, ctx: Ctx, watched: &Watched, path: &Name, new: Dentry, re
     let mut version = None;
     if new.kind == Kind::File {
         if let Some(row) = super::row(tx, new.ino)? {
-            let changed = Unfinished { is_unreported: row.is_unreported && !replaces, progress: None, ..row };
+            let changed = Unfinished { is_unreported: row.is_unreported && !replaces, progress: None, ..row.clone() };
             if changed != row {
                 tx.put(keys::unfinished(new.ino), encode(&changed));
             }

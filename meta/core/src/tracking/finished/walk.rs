@@ -10,11 +10,13 @@ use crate::state::keys;
 use crate::state::kv::rows;
 use crate::state::record::{Dentry, decode, encode, load};
 use crate::state::tx::{Ctx, Tx};
+use crate::tracking::callers::acting_for;
 use crate::tracking::events::{is_recording, record_left_with_directory};
 use crate::tracking::versions::Leaving;
 use crate::tracking::versions::tree::{self, Removal, records};
 use crate::{KvRead, StateError, format_level, read};
 use holdfast_objstore_proto::BucketId;
+use holdfast_objstore_proto::caller::Caller;
 use holdfast_objstore_proto::meta::{HISTORY_ITEMS_MAX, Kind, Name, Reply, TimeNs};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -51,6 +53,9 @@ pub(crate) struct Walk {
     queued: TimeNs,
     /// The next key.
     from: Name,
+    /// Who has moved the directory, from format level 10 on. Without one, the record ends before this field.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "holdfast_objstore_proto::caller::if_present")]
+    caller: Option<Caller>,
 }
 
 fn key(bucket: BucketId, purpose: &Purpose, prefix: &[u8]) -> Vec<u8> {
@@ -67,7 +72,8 @@ fn key(bucket: BucketId, purpose: &Purpose, prefix: &[u8]) -> Vec<u8> {
 pub(crate) fn queue(tx: &mut Tx, ctx: Ctx, bucket: BucketId, path: &[u8], purpose: Purpose) {
     let prefix: Name = if path.is_empty() { Name::new() } else { [path, b"/"].concat().into() };
     let from = [&prefix[..], b"\0"].concat().into();
-    tx.put(key(bucket, &purpose, &prefix), encode(&Walk { bucket, prefix, purpose, queued: ctx.leader_now, from }));
+    let caller = tx.request.caller.clone();
+    tx.put(key(bucket, &purpose, &prefix), encode(&Walk { bucket, prefix, purpose, queued: ctx.leader_now, from, caller }));
     tx.effects.has_tree_work = true;
 }
 
@@ -114,11 +120,13 @@ pub(super) fn step(tx: &mut Tx, ctx: Ctx, from: &[u8]) -> Done<Reply> {
         let mut walk: Walk = decode(&value)?;
         let cost = walk.cost_per_entry();
         let max = left.div_ceil(cost);
-        let visited = match Watched::of(tx, walk.bucket)? {
-            Some(watched) if matches!(walk.purpose, Purpose::Departure | Purpose::Leave(_)) => walk.visit_keys(tx, ctx, &watched, max)?,
-            Some(watched) => walk.visit_entries(tx, ctx, &watched, max)?,
-            None => 0,
-        };
+        let watched = Watched::of(tx, walk.bucket)?;
+        let caller = walk.caller.clone();
+        let visited = acting_for(tx, caller, |tx| match watched {
+            Some(watched) if matches!(walk.purpose, Purpose::Departure | Purpose::Leave(_)) => walk.visit_keys(tx, ctx, &watched, max),
+            Some(watched) => walk.visit_entries(tx, ctx, &watched, max),
+            None => Ok(0),
+        })?;
         if visited < max {
             tx.delete(row);
         } else {
@@ -138,6 +146,24 @@ pub(super) fn formers(kv: &dyn KvRead, bucket: BucketId, path: &[u8]) -> Result<
     }
     found.sort_by_key(|(_, left)| *left);
     Ok(found)
+}
+
+/// Who has last moved a directory above `path` to its place, if the walk of that move is still queued.
+pub(crate) fn mover_to(kv: &dyn KvRead, bucket: BucketId, path: &[u8]) -> Result<Option<Caller>, StateError> {
+    latest_caller(kv, bucket, path, &Purpose::Arrival { from: Vec::new() })
+}
+
+/// The same for a directory that has left.
+pub(crate) fn mover_from(kv: &dyn KvRead, bucket: BucketId, path: &[u8]) -> Result<Option<Caller>, StateError> {
+    latest_caller(kv, bucket, path, &Purpose::Departure)
+}
+
+fn latest_caller(kv: &dyn KvRead, bucket: BucketId, path: &[u8], purpose: &Purpose) -> Result<Option<Caller>, StateError> {
+    let mut walks = Vec::new();
+    for end in (0..path.len()).filter(|end| path[*end] == b'/') {
+        walks.extend(load::<Walk>(kv, &key(bucket, purpose, &path[..=end]))?);
+    }
+    Ok(walks.into_iter().max_by_key(|walk| walk.queued).and_then(|walk| walk.caller))
 }
 
 /// The former paths that a new walk keeps, oldest first.
@@ -164,7 +190,7 @@ pub(super) fn report_unvisited(tx: &mut Tx, ctx: Ctx, watched: &Watched, path: &
     for end in (0..path.len()).filter(|end| path[*end] == b'/') {
         let walk = load::<Walk>(tx, &key(watched.id, &Purpose::Arrival { from: Vec::new() }, &path[..=end]))?;
         if let Some(walk) = walk.filter(|walk| walk.from[..] <= own_key[..]) {
-            walk.report_formers(tx, ctx, watched, path, entry)?;
+            acting_for(tx, walk.caller.clone(), |tx| walk.report_formers(tx, ctx, watched, path, entry))?;
         }
     }
     Ok(())

@@ -8,6 +8,7 @@ use crate::state::fail::{Done, broken};
 use crate::state::record::{decode, encode, load};
 use crate::state::tx::Tx;
 use crate::state::{clock, keys, level};
+use crate::tracking::callers;
 use crate::{KvRead, StateError};
 use holdfast_objstore_proto::meta::{Governance, InodeFlags, Kind, Name, ObjectLock, TimeNs, VersionId, Versioning};
 use holdfast_objstore_proto::{BucketId, InodeId};
@@ -284,6 +285,7 @@ impl History {
         if is_null {
             head.null = Some(sequence);
         }
+        callers::note_version(tx, self.bucket, head.number, sequence);
 
         self.head = Some(head);
         self.store(tx, now)?;
@@ -331,6 +333,7 @@ impl History {
         lock::check_removal(tx, &version.lock, governance, now)?;
         let mut head = self.head.ok_or_else(|| broken("a version has no head"))?;
         head.null = head.null.filter(|null| *null != version.sequence);
+        callers::forget_version(tx, self.bucket, head.number, version.sequence)?;
 
         if head.current.sequence == version.sequence {
             self.head = self.below(tx, version.sequence, 1)?.pop().map(|older| {

@@ -27,6 +27,7 @@ use crate::state::fail::{Done, split};
 use crate::state::record::{Inode, load};
 use crate::state::tx::{Ctx, Tx};
 use crate::state::{keys, level};
+use crate::tracking::callers::acting_for;
 use crate::tracking::finished::walk::{self, Purpose};
 use crate::tracking::finished::{self, QUIET_NS, Watched};
 use holdfast_objstore_proto::meta::{Governance, HISTORY_ITEMS_MAX, Name, ObjectInfo, ObjectLock, TimeNs, VersionId, Versioning};
@@ -136,17 +137,23 @@ pub(crate) fn keep_found(tx: &mut Tx, ctx: Ctx, watched: &Watched, key: &Name, i
             inode.marks.is_incomplete = true;
             dir::put(tx, ino, &inode);
         }
+        let caller = match &row {
+            Some(row) => row.caller.clone(),
+            None => walk::mover_to(tx, watched.id, key)?,
+        };
+
         let since = match row {
             // The mount's clock only chooses a moment between two times of the leader.
             Some(row) => load::<Inode>(tx.before(), &keys::inode(ino))?.map_or(row.since, |inode| inode.ctime.max(row.since)),
             None if history.head.is_none() && walk::is_adopting(tx, watched.id)? => {
                 let mut settings = Settings::of(tx, watched.id)?;
                 let mtime = Some(dir::inode(tx, ino)?.mtime);
-                return history.push_dated(tx, &mut settings, (Some(ino), ObjectLock::default()), true, mtime, ctx.leader_now).map(drop);
+                let version = (Some(ino), ObjectLock::default());
+                return acting_for(tx, caller, |tx| history.push_dated(tx, &mut settings, version, true, mtime, ctx.leader_now)).map(drop);
             }
             None => since,
         };
-        push(tx, ctx, watched.id, history, Some(ino), None, Some(since))
+        acting_for(tx, caller, |tx| push(tx, ctx, watched.id, history, Some(ino), None, Some(since)))
     })
 }
 

@@ -6,6 +6,7 @@
 //! what was missed is recalled before the change is answered.
 //! What it leaves out: what a command touches (`meta/core`'s `touches`).
 
+use super::callers::check_actors;
 use super::class::Class;
 use crate::service::admin::buckets::is_system_name;
 use crate::service::core::Core;
@@ -24,6 +25,7 @@ use holdfast_meta_core::lease::{Ask, Asker, Using};
 use holdfast_meta_core::{Touch, TouchKind, format_level, read, touches, traced};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::InodeId;
+use holdfast_objstore_proto::caller::Actors;
 use holdfast_objstore_proto::meta::WriteMode;
 use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, Reply, Request, TimeNs};
 
@@ -107,8 +109,15 @@ impl Drop for ClaimedRoot<'_> {
 impl Core {
     /// Runs a session's command. Up to its first wait it runs in the caller's turn, so commands start in the order of the calls.
     /// A remote session brings its own `number`.
-    pub(crate) async fn submit(self: Arc<Self>, session: Arc<Session>, mut command: Command, number: Option<Number>) -> MetaResult<Reply> {
+    pub(crate) async fn submit(
+        self: Arc<Self>,
+        session: Arc<Session>,
+        mut command: Command,
+        actors: Actors,
+        number: Option<Number>,
+    ) -> MetaResult<Reply> {
         let class = Class::of(&command).ok_or(MetaError::NotPermitted)?;
+        check_actors(&session, &command, &actors)?;
         if let Command::CreateBucket { name, .. } | Command::DeleteBucket { name } = &command
             && is_system_name(name)
         {
@@ -170,6 +179,7 @@ impl Core {
         };
         let _expiring = self.claim_expiring_files(&mut command)?;
         let kept_dirs = self.guard_against_expiry(&mut command, &marked.marked.inos).await?;
+        let callers = self.callers_of(Some(&*session), &command, actors)?;
         let number = match number {
             Some(number) => {
                 // A remote holder's cache is behind until the reply reaches it. Nobody else may see the change before that.
@@ -189,7 +199,7 @@ impl Core {
             command.publishes().map(|publish| PartialWrites::of(publish, self.config.compaction.fragments_min)).collect();
         let Number { seq, acked } = number;
         let watch = class.by_path.then(|| self.state.watch(session.id, seq));
-        let request = Request { session: session.id, epoch: session.epoch, seq, acked, command };
+        let request = Request { session: session.id, epoch: session.epoch, seq, acked, command, callers };
         let reply = self.propose(&request).await;
         session.answered(seq);
         session.moved(&marked.marked.inos);

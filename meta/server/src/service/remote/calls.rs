@@ -6,7 +6,8 @@ use crate::service::sessions::session::Session;
 use holdfast_meta_client::remote::wire::{Answer, BATCH_MAX, Call, ExtentPage, PAGE_BYTES, Sequence, UPLOADS_MAX, WriteLimits};
 use holdfast_meta_client::{MapPart, Prefetched};
 use holdfast_meta_core::{events, read};
-use holdfast_objstore_proto::meta::{CHUNK_BYTES, ListItem, ListPage, MetaError, MetaResult, Reply};
+use holdfast_objstore_proto::caller::Actors;
+use holdfast_objstore_proto::meta::{CHUNK_BYTES, Command, ListItem, ListPage, MetaError, MetaResult, Reply, actors_of};
 use holdfast_objstore_proto::stripe::INLINE_BYTES_MAX;
 use std::sync::Arc;
 
@@ -19,6 +20,20 @@ impl Core {
         WriteLimits { inline_room: self.inline_room(INLINE_BYTES_MAX), rate, unlimited_bytes_min, delegations: self.delegations() }
     }
 
+    async fn answer_command(
+        self: &Arc<Self>,
+        s: &Arc<Session>,
+        lease: &Lease,
+        sequence: Option<Sequence>,
+        command: Command,
+        actors: Actors,
+    ) -> MetaResult<Answer> {
+        let sequence = sequence.ok_or_else(|| MetaError::Invalid("a command needs a sequence number".into()))?;
+        let reply = lease.commands.run_once(self, s, sequence, command, actors).await?;
+        let throttled = matches!(&reply, Reply::Attr(attr) if self.effects.fragments.write_rate_limit(attr.ino, 1).is_some());
+        Ok(Answer::Applied { reply, throttled })
+    }
+
     pub(super) async fn answer(
         self: &Arc<Self>,
         s: &Arc<Session>,
@@ -27,12 +42,8 @@ impl Core {
         sequence: Option<Sequence>,
     ) -> MetaResult<Answer> {
         match call {
-            Call::Submit(command) => {
-                let sequence = sequence.ok_or_else(|| MetaError::Invalid("a command needs a sequence number".into()))?;
-                let reply = lease.commands.run_once(self, s, sequence, *command).await?;
-                let throttled = matches!(&reply, Reply::Attr(attr) if self.effects.fragments.write_rate_limit(attr.ino, 1).is_some());
-                Ok(Answer::Applied { reply, throttled })
-            }
+            Call::Submit(command) => self.answer_command(s, lease, sequence, *command, Actors::default()).await,
+            Call::SubmitFor(command, actors) => self.answer_command(s, lease, sequence, *command, actors).await,
             Call::TakeOver(takeover) => self.take_over_leased(s, takeover).await.map(Answer::Inherited),
             Call::Lookup { dir, name } => self.lookup(s, dir, &name).await.map(Answer::Looked),
             Call::LookupWithMap { dir, name } => {
@@ -89,7 +100,11 @@ impl Core {
             Call::Version { bucket, key, id } => self.version(s, bucket, &key, id).await.map(Box::new).map(Answer::Version),
             Call::ListVersions { bucket, query } => self.list_versions(s, bucket, query).await.map(Answer::Versions),
             Call::Sizes(query) => Box::pin(self.sizes_for(s, *query)).await.map(Answer::Sizes),
-            Call::History(query) => Box::pin(self.history_for(s, *query)).await.map(Answer::History),
+            Call::History(query) => {
+                let page = Box::pin(self.history_for(s, *query)).await?;
+                let actors = actors_of(&page.0);
+                Ok(if actors.is_empty() { Answer::History(page) } else { Answer::HistoryWithActors(page, actors) })
+            }
             Call::FinishFile { ino, number } => self.finish_file(s, ino, number).await.map(|()| Answer::FileFinished),
             Call::Quota { bucket, target } => self.quota_view(s, bucket, &target, None).map(Answer::Quota),
             Call::QuotaFor { bucket, target, owner } => {

@@ -11,6 +11,7 @@ use holdfast_meta_core::limits::REPLIES_MAX;
 use holdfast_meta_core::stored_reply;
 use holdfast_objstore_base::request;
 use holdfast_objstore_base::told::Told;
+use holdfast_objstore_proto::caller::Actors;
 use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, Reply};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,7 +37,14 @@ impl Commands {
     }
 
     /// Cancel-safe: a command that has started runs to its end.
-    pub async fn run_once(&self, core: &Arc<Core>, session: &Arc<Session>, sequence: Sequence, command: Command) -> MetaResult<Reply> {
+    pub async fn run_once(
+        &self,
+        core: &Arc<Core>,
+        session: &Arc<Session>,
+        sequence: Sequence,
+        command: Command,
+        actors: Actors,
+    ) -> MetaResult<Reply> {
         let Sequence { seq, acked, after } = sequence;
         if acked >= seq || after >= seq || seq - acked > REPLIES_MAX || seq > SEQ_MAX {
             return Err(MetaError::Invalid(format!("invalid sequence numbers {sequence:?}")));
@@ -61,7 +69,7 @@ impl Commands {
             // A mount's commands start in order, on one thread. Those of a gateway are independent. So is a Publish, because its
             // mount changes neither the data nor the attributes of that file until the reply.
             let is_ordered = session.caching && !matches!(command, Command::Publish(_));
-            let (work, done) = (execute(core.clone(), session.clone(), Number { seq, acked }, command), outcome.clone());
+            let (work, done) = (execute(core.clone(), session.clone(), Number { seq, acked }, command, actors), outcome.clone());
             let runtime = if is_ordered { core.runtime.clone() } else { tokio::runtime::Handle::current() };
             runtime.spawn(request::inherit(async move {
                 let result = work.await;
@@ -74,7 +82,7 @@ impl Commands {
     }
 }
 
-async fn execute(core: Arc<Core>, session: Arc<Session>, number: Number, command: Command) -> MetaResult<Reply> {
+async fn execute(core: Arc<Core>, session: Arc<Session>, number: Number, command: Command, actors: Actors) -> MetaResult<Reply> {
     match core.view_applied(|kv| stored_reply(kv, session.id, number.seq).map(Ok))? {
         Some(Reply::Error(error)) => Err(error),
         Some(reply) => Ok(reply),
@@ -82,7 +90,7 @@ async fn execute(core: Arc<Core>, session: Arc<Session>, number: Number, command
         None if matches!(command, Command::Expire(_)) => Err(MetaError::NotPermitted),
         None => {
             core.check_command(&session, &command)?;
-            core.submit(session, command, Some(number)).await
+            core.submit(session, command, actors, Some(number)).await
         }
     }
 }

@@ -91,6 +91,10 @@ impl Updates {
 }
 
 impl Lease {
+    pub fn owner(&self) -> SessionOwner {
+        self.record.owner
+    }
+
     pub fn length(&self) -> Duration {
         Duration::from_millis(self.record.length_ms.into())
     }
@@ -328,7 +332,7 @@ impl Core {
         };
         let lease = SessionLease { owner, nonce, scope, length_ms: self.config.session_lease.as_millis().try_into().unwrap_or(u32::MAX) };
         let command = Command::OpenLeasedSession { client: client.clone(), lease };
-        match self.propose(&Request { session: SessionId(0), epoch: SessionEpoch(0), seq: 0, acked: 0, command }).await? {
+        match self.propose(&Request { session: SessionId(0), epoch: SessionEpoch(0), seq: 0, acked: 0, command, callers: None }).await? {
             Reply::Session { session, epoch } => self.reply_to_open(session, epoch, self.register(session, epoch, &client, lease, false)),
             other => Err(MetaError::Failed(format!("unexpected reply to OpenLeasedSession: {other:?}"))),
         }

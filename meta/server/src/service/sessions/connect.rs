@@ -47,6 +47,7 @@ impl Core {
             seq: 0,
             acked: 0,
             command: Command::OpenSession { client: client.to_owned() },
+            callers: None,
         };
         match self.propose(&request).await? {
             Reply::Session { session, epoch } => {

@@ -85,8 +85,14 @@ impl Core {
             return self.commit_end(session).await;
         }
         let number = session.next_number().await;
-        let request =
-            Request { session: session.id, epoch: session.epoch, seq: number.seq, acked: number.acked, command: Command::CloseSession };
+        let request = Request {
+            session: session.id,
+            epoch: session.epoch,
+            seq: number.seq,
+            acked: number.acked,
+            command: Command::CloseSession,
+            callers: None,
+        };
         match self.propose(&request).await {
             Ok(_) | Err(MetaError::Evicted) => self.forget(session),
             Err(e) => self.end_failed(session, &e),

@@ -15,6 +15,7 @@ use holdfast_meta_client::{Delegations, DirPage, DirQuery, Grant, Looked, Meta, 
 use holdfast_meta_core::read::InodeOwner;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::detach::Detach;
+use holdfast_objstore_proto::caller::Actors;
 use holdfast_objstore_proto::events::{Gap, Page, Rule, Start};
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MetaError, MetaResult, Name, ObjectInfo, Owner, Protection, QuotaTarget,
@@ -216,11 +217,16 @@ impl Meta for Local {
     }
 
     fn submit(&self, command: Command) -> BoxFuture<'_, MetaResult<Reply>> {
+        self.submit_for(command, Actors::default())
+    }
+
+    fn submit_for(&self, command: Command, actors: Actors) -> BoxFuture<'_, MetaResult<Reply>> {
         self.session.count_call();
         let timer = self.core.metrics.latencies.start(Timed::of_command(&command));
         let (core, session) = (self.core.clone(), self.session.clone());
-        let work =
-            holdfast_meta_client::retry::while_quota_has_room(command, move |command| core.clone().submit(session.clone(), command, None));
+        let work = holdfast_meta_client::retry::while_quota_has_room(command, move |command| {
+            core.clone().submit(session.clone(), command, actors.clone(), None)
+        });
         let work = Detach::begin(&self.core.runtime, work).inspect(move |reply| timer.finish(reply.as_ref().is_err_and(is_failure)));
         if !self.core.has_deadline(&self.session) {
             return Box::pin(work);

@@ -186,7 +186,7 @@ impl Check<'_> {
     fn call(&self, call: &Call) -> Verdict {
         match call {
             // A command is checked when it runs, so that every copy of it gets the same answer. The list of buckets is filtered.
-            Call::Submit(_) | Call::Buckets => Ok(()),
+            Call::Submit(_) | Call::SubmitFor(..) | Call::Buckets => Ok(()),
             // Its predecessor must have the same token, and each lock and claim is checked when it runs.
             Call::TakeOver(_) => Ok(()),
             Call::Lookup { dir: ino, .. }

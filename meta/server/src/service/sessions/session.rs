@@ -7,13 +7,14 @@
 use super::losses::RecentWrites;
 use crate::service::remote::Lease;
 use holdfast_meta_client::SessionEvents;
+use holdfast_objstore_proto::caller::Origin;
 use holdfast_objstore_proto::meta::CacheScope;
 use holdfast_objstore_proto::scope::Scope;
 use holdfast_objstore_proto::{InodeId, SessionEpoch, SessionId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
@@ -29,6 +30,8 @@ pub(crate) struct Session {
     /// Present for a remote session.
     pub lease: Option<Arc<Lease>>,
     pub writes: RecentWrites,
+    /// Its host and token, once [`Core::origin_of`](crate::service::core::Core::origin_of) has found them.
+    pub origin: OnceLock<Origin>,
     /// Evicted or closed.
     over: AtomicBool,
     ending: Notify,
@@ -69,6 +72,7 @@ impl Session {
             events,
             lease: None,
             writes: RecentWrites::default(),
+            origin: OnceLock::new(),
             over: AtomicBool::new(false),
             ending: Notify::new(),
             tickets: AtomicU64::new(1),

@@ -28,7 +28,8 @@ fn state(disk: &SimDisk) -> Arc<State> {
 /// Advances the applied index.
 fn commit(state: &State) {
     let (session, epoch) = (holdfast_meta_core::SERVICE_SESSION, holdfast_meta_core::SERVICE_EPOCH);
-    let request = Request { session, epoch, seq: 0, acked: 0, command: Command::RaiseFormatLevel { level: FormatLevel::NEWEST.0 } };
+    let request =
+        Request { session, epoch, seq: 0, acked: 0, command: Command::RaiseFormatLevel { level: FormatLevel::NEWEST.0 }, callers: None };
     let (index, command) = (state.restore().unwrap().0 + 1, crate::state::encode_request(&request).unwrap());
     state.apply(&[holdfast_meta_log::Entry { index, now_ns: 1, command }], Bytes::from_static(b"tail")).unwrap();
 }

@@ -110,7 +110,14 @@ async fn installed_inline_bytes_stay_in_the_file_until_the_log_has_them() {
     let state = replica(&disk);
     install(&state, &image.chunks).await.unwrap();
     for (index, inline, stored) in [(image.applied + 1, Vec::new(), 1), (image.applied + 2, image.inline.clone(), 0)] {
-        let request = Request { session: SERVICE_SESSION, epoch: SERVICE_EPOCH, seq: 0, acked: 0, command: Command::Restage { inline } };
+        let request = Request {
+            session: SERVICE_SESSION,
+            epoch: SERVICE_EPOCH,
+            seq: 0,
+            acked: 0,
+            command: Command::Restage { inline },
+            callers: None,
+        };
         state.apply(&[Entry { index, now_ns: 1, command: encode_request(&request).unwrap() }], Bytes::new()).unwrap();
         state.checkpoint().await.unwrap();
         let count = move |_: &State, store: &Store| store.installed().map(|found| assert_eq!(found.unwrap().1.len(), stored));

@@ -24,7 +24,7 @@ pub(super) struct Writer {
 impl Writer {
     pub async fn open(ctx: &Context, client: &str) -> MetaResult<Self> {
         let command = Command::OpenSession { client: client.into() };
-        let open = Request { session: SessionId(0), epoch: SessionEpoch(0), seq: 0, acked: 0, command };
+        let open = Request { session: SessionId(0), epoch: SessionEpoch(0), seq: 0, acked: 0, command, callers: None };
         match ctx.propose(&open).await? {
             Reply::Session { session: id, epoch } => Ok(Self { id, epoch, seq: 0, ids: None, inodes: None, over: false }),
             other => Err(MetaError::Failed(format!("OpenSession answered {other:?}"))),
@@ -34,7 +34,7 @@ impl Writer {
     pub async fn run(&mut self, ctx: &Context, command: Command) -> MetaResult<Reply> {
         self.seq += 1;
         let (session, epoch, seq) = (self.id, self.epoch, self.seq);
-        let reply = ctx.propose(&Request { session, epoch, seq, acked: seq - 1, command }).await;
+        let reply = ctx.propose(&Request { session, epoch, seq, acked: seq - 1, command, callers: None }).await;
         self.over |= matches!(reply, Err(MetaError::Evicted));
         reply
     }

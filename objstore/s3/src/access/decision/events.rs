@@ -1,5 +1,5 @@
 //! The rights of a subscriber to events. It learns only what a listing of its prefix without a delimiter would show,
-//! and the headers of the objects that it may read.
+//! and the headers and the callers of the objects that it may read.
 
 use super::{Access, Grant, denied};
 use crate::access::need::{Kind, Need};
@@ -23,8 +23,7 @@ impl Access {
         self.limit_filter(extensions, headers, syntax, &mut rule.filter)?;
         // No key is this long, so only a resource that ends in a wildcard allows it.
         let may_read_all = |prefix: &String| self.may_read(extensions, headers, &format!("{prefix}{}", "\0".repeat(1025)), &[]);
-        rule.filter.shows.metadata = syntax == Syntax::Minio
-            && !self.policies().any(|policy| policy.has_exceptions(Action::GetObject))
+        rule.filter.shows.metadata = !self.policies().any(|policy| policy.has_exceptions(Action::GetObject))
             && syntax.listed_prefixes(&rule.filter.prefix).iter().all(may_read_all);
         Ok(())
     }
@@ -70,6 +69,11 @@ impl Access {
             }
         }
         self.grant(Action::GetObject, Some(key), &facts, false) != Grant::None
+    }
+
+    /// The same for an object whose tags are not known, because it may be gone. No policy may then depend on any.
+    pub fn may_read_any_version(&self, extensions: &Extensions, headers: &HeaderMap, key: &str) -> bool {
+        !self.policies().any(|policy| policy.has_exceptions(Action::GetObject)) && self.may_read(extensions, headers, key, &[])
     }
 
     /// Refuses a prefix that the caller may not list, and decides whether the filter shows versions.

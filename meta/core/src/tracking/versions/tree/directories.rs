@@ -45,7 +45,10 @@ pub(super) fn keep_found(tx: &mut Tx, ctx: Ctx, bucket: BucketId, history: &mut 
     let copy = copy_of(tx, directory, mtime)?;
     let mut settings = Settings::of(tx, bucket)?;
     let is_null = history.head.is_none();
-    history.push_dated(tx, &mut settings, (Some(copy), ObjectLock::default()), is_null, Some(mtime), ctx.leader_now)?;
+    let version = (Some(copy), ObjectLock::default());
+    crate::tracking::callers::acting_for(tx, None, |tx| {
+        history.push_dated(tx, &mut settings, version, is_null, Some(mtime), ctx.leader_now)
+    })?;
     Ok(copy)
 }
 

@@ -115,7 +115,11 @@ impl Key {
                 self.file = Some(directories::keep_found(tx, ctx, watched.id, &mut self.history, ino)?)
             }
             Some(ino) => _ = super::keep_found(tx, ctx, watched, &key, ino, ctx.leader_now)?,
-            None => _ = super::mark_removed(tx, ctx, watched, &key, super::Removal::dated(ctx.leader_now, Leaving::Deleted))?,
+            None => {
+                let mover = crate::tracking::finished::walk::mover_from(tx, watched.id, &key)?;
+                let removal = super::Removal::dated(ctx.leader_now, Leaving::Deleted);
+                crate::tracking::callers::acting_for(tx, mover, |tx| super::mark_removed(tx, ctx, watched, &key, removal))?;
+            }
         }
         self.history = History::in_tree(tx, watched.id, &key)?;
         self.pending = None;

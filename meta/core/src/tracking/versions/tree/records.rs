@@ -193,7 +193,9 @@ pub(crate) fn keep(tx: &mut Tx, ctx: Ctx, watched: &Watched, path: &[u8], ino: I
             }
             dir::put(tx, copy, &Inode { mtime, ..blank });
             openings::pass_on(tx, ino, copy)?;
-            history.push_dated(tx, &mut settings, (Some(copy), ObjectLock::default()), false, Some(since), now)?;
+            // The record stands for the entry's creation, whose caller is not known any more.
+            let record = (Some(copy), ObjectLock::default());
+            crate::tracking::callers::acting_for(tx, None, |tx| history.push_dated(tx, &mut settings, record, false, Some(since), now))?;
         }
     }
 

@@ -7,6 +7,7 @@ use crate::service::sessions::session::Session;
 use futures::{StreamExt, stream};
 use holdfast_meta_client::{Meta, NoEvents};
 use holdfast_meta_core::read::{self, Births, Deletions, HistoryQuery};
+use holdfast_objstore_proto::caller::Origin;
 use holdfast_objstore_proto::meta::{
     Command, Fate, HistoryEntry, HistoryPage, Kind, MetaError, MetaResult, Name, RestoreTarget, TimeNs, USER_GROUPS_MAX, UserQuery,
     VersionChange, VersionRestore,
@@ -21,7 +22,7 @@ impl Service {
     /// Returns the versions of the page that the tree lacked, each with its fate.
     pub async fn restore_history(&self, query: &HistoryQuery<'_>, how: VersionRestore) -> MetaResult<HistoryPage> {
         self.core.catch_up(query.bucket, &query.cursor).await?;
-        self.core.restore_page(query.clone(), how).await
+        self.core.restore_page(query.clone(), how, Origin::default()).await
     }
 }
 
@@ -32,10 +33,11 @@ impl Core {
         if query.user.groups.len() > USER_GROUPS_MAX {
             return Err(MetaError::Invalid(format!("a user has at most {USER_GROUPS_MAX} groups")));
         }
-        self.runtime.spawn(self.clone().answer_user(session.id, query)).await.unwrap_or(Err(MetaError::NotLeader))
+        let origin = self.origin_of(session)?;
+        self.runtime.spawn(self.clone().answer_user(session.id, origin, query)).await.unwrap_or(Err(MetaError::NotLeader))
     }
 
-    async fn answer_user(self: Arc<Self>, mount: SessionId, query: UserQuery) -> MetaResult<HistoryPage> {
+    async fn answer_user(self: Arc<Self>, mount: SessionId, origin: Origin, query: UserQuery) -> MetaResult<HistoryPage> {
         let UserQuery { bucket, user, request, cursor } = query;
         if request.restore.is_some() {
             self.catch_up(bucket, &cursor).await?;
@@ -48,17 +50,18 @@ impl Core {
         let path = if request.path.is_empty() { top.to_vec() } else { [&prefix[..], &request.path[..]].concat() };
         let query = HistoryQuery { bucket, path: &path, cursor, user: Some(&user) };
         let (mut entries, next) = match request.restore {
-            Some(how) => self.restore_page(query, how).await?,
+            Some(how) => self.restore_page(query, how, origin).await?,
             None => self.view(|kv| read::history(kv, &query, self.wall_time()))?,
         };
         for entry in &mut entries {
             entry.path = Name::copy_from_slice(entry.path.strip_prefix(&prefix[..]).unwrap_or_default());
             entry.key = Name::new();
+            entry.caller = entry.caller.take().map(|caller| caller.actor.into());
         }
         Ok((entries, next))
     }
 
-    async fn restore_page(self: &Arc<Self>, mut query: HistoryQuery<'_>, how: VersionRestore) -> MetaResult<HistoryPage> {
+    async fn restore_page(self: &Arc<Self>, mut query: HistoryQuery<'_>, how: VersionRestore, origin: Origin) -> MetaResult<HistoryPage> {
         if query.cursor.key.is_empty() {
             self.complete_moves(query.bucket, query.path).await?;
             query.cursor.began = self.wall_time();
@@ -74,6 +77,7 @@ impl Core {
         }
 
         let local = Local { core: self.clone(), session: self.connect("restore", false, Arc::new(NoEvents)).await? };
+        local.session.origin.get_or_init(|| origin);
         let mut result = Ok(());
 
         // A directory returns before what is below it.
