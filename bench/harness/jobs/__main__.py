@@ -16,7 +16,7 @@ from pathlib import Path
 JOBS = "files rebuild hosts voter store cache sustained overwrite checkpoints snapshots quotas restarts counts datapath layouts".split()
 JOBS += ["compression", "terabyte"]
 JOBS += ["cliffs", "harddisks", "largefile", "petabyte", "pgbench", "updated", "sharing", "replica", "everyday", "serial", "owners"]
-JOBS += ["network", "lab", "fleet", "shortwrites", "ceilings"]
+JOBS += ["network", "lab", "fleet", "shortwrites", "ceilings", "du"]
 
 
 def main() -> None:

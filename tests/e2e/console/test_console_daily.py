@@ -10,7 +10,7 @@ import pytest
 
 from cluster import HOLDFAST, run, wait_for
 from support.console_files import Bucket, write
-from support.console_page import Page, Relay, console_url, link
+from support.console_page import Page, Relay, console_url, link, look
 from support.s3.access import command, create_key, gateway
 from support.tiers import IS_ROOT
 
@@ -85,6 +85,26 @@ def test_the_server_filters_a_large_folder_and_its_snapshot_by_prefix(c, page):
         page.sees("512 files")
         page.fill(filter="51")
         lists(page, "510", "511")
+
+
+@pytest.mark.root
+def test_the_sizes_of_a_folder_are_those_of_the_command(c, page):
+    write(c.path("sized"), "<b>large/deep/file", bytes(2048))
+    os.chown(write(c.path("sized"), "small/file", bytes(100)), 7001, 7001)
+    os.link(c.path("sized/small/file"), c.path("sized/small/link"))
+    c.sync()
+    page.visit(link(c))
+    page.go("files", "home", "sized")
+    page.click("Sizes")
+    page.sees("2.1 KiB in 2 files", "dialog")
+    assert page.text("dialog tbody").split() == ["<b>large/", "2.0", "KiB", "1", "small/", "100", "B", "1"]
+    look(page, "sizes")
+
+    page.fill(by="owner")
+    page.sees("0 B in old versions", "dialog")
+    assert page.text("dialog tbody").split() == ["0", "(root)", "2.0", "KiB", "1", "0", "B", "7001", "100", "B", "1", "0", "B"]
+    assert [row["uid"] for row in json.loads(run_shown_command(page, c, "--json"))["rows"]] == [0, 7001]
+    look(page, "sizes-by-owner")
 
 
 @pytest.mark.root

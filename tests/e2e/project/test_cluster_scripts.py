@@ -42,6 +42,12 @@ def test_the_files_job(work):
 
 
 @pytest.mark.full
+def test_the_du_job_needs_a_fraction_of_the_calls_of_du(work):
+    report = job("du", work, "--files", 10_000, "--rounds", 1)
+    assert 5 * report["holdfast"]["calls"] <= report["du"]["calls"] and report["holdfast"]["neighbour_ms"]["max"] > 0, report
+
+
+@pytest.mark.full
 @pytest.mark.parametrize("hosts", [1, 3])
 def test_the_rebuild_job_repairs_every_file_beside_each_load(work, hosts):
     rows = job("rebuild", work, "--mib", 8, "--size-kib", 1024, "--hosts", hosts)

@@ -81,6 +81,7 @@ def test_buckets(work):
             reader.follow("use/buckets.md", heading)
         assert "/_console/#link=" in reader.follow("use/console.md", "Open it")
         reader.follow("operate/monitor.md", "Find out where a file is stored")
+        reader.follow("operate/space.md", "See what takes the space", figures_vary=True)
         assert "2+1" in reader.follow("use/buckets.md", "Create a bucket")
         reader.follow("use/buckets.md", "Change the code")
         assert {bucket["name"]: bucket["code"] for bucket in reader.status()["buckets"]} == {"home": "4+2", "scratch": "4+2"}

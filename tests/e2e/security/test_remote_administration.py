@@ -26,6 +26,7 @@ BUCKET_READS = [
     "snapshot list {b}-data", "snapshot schedule {b}-data", "snapshot restore {b}-data base --dry-run", "quota list {b}-data",
     "bucket delete {b}-old{n} --dry-run", "bucket delete {b}-old{n} --recursive --dry-run", "snapshot diff {b}-data base",
     "quota list {b}-data --owners", "bucket info {b}-data", "events {b}-data", "versions list {b}-data:/",
+    "du {b}-data:/ --by owner",
 ]
 BUCKET_CHANGES = [
     "bucket create {b}-new{n}", "bucket delete {b}-old{n}",

@@ -125,6 +125,7 @@ def test_signing_in(a: Machine) -> None:
 def test_the_console_the_metrics_and_other_settings(a: Machine) -> None:
     assert "/_console/#link=" in a.follow("use/console.md", "Open it")
     a.compare(MONITOR, "Find out where a file is stored")
+    a.compare("operate/space.md", "See what takes the space")
 
     a.follow(MONITOR, "Serve the metrics")
     a.follow(S3, "Serve other machines")

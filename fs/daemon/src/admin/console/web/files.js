@@ -222,6 +222,7 @@ export async function folderPage(root, bucket, prefix) {
   const extras = [
     rights.versions && button("Deleted files", () => showDeleted(bucket, prefix, rights), "link"),
     mayChange(bucket) && !rights.is_flat && button("Restore folder", () => restoreFolder(bucket, prefix), "link"),
+    session.admin && button("Sizes", async () => (await import("./sizes.js")).showSizes(bucket, prefix), "link"),
     session.admin && h("a", { href: `#/buckets/${encodeURIComponent(bucket)}` }, "Versions and snapshots"),
     rights.uploads && button("Unfinished uploads", () => showUnfinished(bucket, prefix, rights.abort || rights.write), "link"),
   ];
