@@ -3,12 +3,15 @@
 //! An archive is named `CLUSTER/BUCKET-ROOT-TOKEN-TIME-SESSION`, with one of the endings below. A mount claims one by renaming it, and
 //! locks it for as long as it works on it. The claim of a mount that has died thus passes to the next one.
 
+mod locations;
+
 use super::Mount;
 use crate::frontends::Backend;
 use crate::storage::encryption::Encryption;
 use holdfast_fs_vfs::{Archives, Origin, Rescue};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::cluster::TokenId;
+use locations::Locations;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -17,10 +20,6 @@ use std::io::{self, BufReader, BufWriter};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-/// Replaces the default directory.
-const VARIABLE: &str = "HOLDFAST_ARCHIVE_DIR";
-const SYSTEM_DIR: &str = "/var/lib/holdfast-mounts/archives";
 
 /// Its files wait for a mount to put them back.
 const WAITING: &str = ".waiting.tar";
@@ -35,8 +34,7 @@ const PATHS_MAX: usize = 100;
 
 #[derive(Clone)]
 pub(crate) struct ArchiveDirectory {
-    /// `None` for a user without a home directory.
-    dir: Option<PathBuf>,
+    locations: Locations,
     cluster: u128,
     /// `None` for the mounts of a node.
     token: Option<TokenId>,
@@ -47,29 +45,23 @@ pub(crate) struct ArchiveDirectory {
 
 impl std::fmt::Debug for ArchiveDirectory {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ArchiveDirectory").field("dir", &self.dir).finish_non_exhaustive()
+        f.debug_struct("ArchiveDirectory").field("locations", &self.locations).finish_non_exhaustive()
     }
-}
-
-fn default_dir() -> Option<PathBuf> {
-    let named = |variable| std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute());
-    let of_user = || Some(named("XDG_STATE_HOME").or_else(|| Some(named("HOME")?.join(".local/state")))?.join("holdfast/archives"));
-
-    // SAFETY: the call has no arguments, and cannot fail.
-    let is_root = unsafe { libc::geteuid() } == 0;
-    named(VARIABLE).or_else(|| if is_root { Some(SYSTEM_DIR.into()) } else { of_user() })
 }
 
 impl ArchiveDirectory {
     /// Touches no file. The directory is created with the first archive.
     pub fn new(cluster: u128, token: Option<TokenId>, encryption: Arc<Encryption>) -> Self {
-        Self { dir: default_dir(), cluster, token, encryption, locks: Arc::default() }
+        Self { locations: Locations::of_process(), cluster, token, encryption, locks: Arc::default() }
     }
 
     /// Each cluster has a directory of its own, because the mounts of two clusters may have different disk keys.
-    fn own_dir(&self) -> io::Result<PathBuf> {
-        let dir = self.dir.as_ref().ok_or_else(|| io::Error::other(format!("neither HOME nor {VARIABLE} is set")))?;
-        Ok(dir.join(format!("{:032x}", self.cluster)))
+    fn own_dir(&self, location: &Path) -> PathBuf {
+        location.join(format!("{:032x}", self.cluster))
+    }
+
+    fn existing_dirs(&self) -> Vec<PathBuf> {
+        self.locations.to_search().iter().map(|location| self.own_dir(location)).filter(|dir| dir.is_dir()).collect()
     }
 
     /// Encrypts the directory if it is new, and unlocks it otherwise.
@@ -81,16 +73,8 @@ impl ArchiveDirectory {
         format!("{}-{}-{}-", origin.bucket.0, origin.root.0, self.token.map_or("node".into(), |token| token.0.to_string()))
     }
 
-    /// The names of the cluster's files, in order.
-    fn names(&self) -> Vec<String> {
-        let entries = self.own_dir().and_then(fs::read_dir).into_iter().flatten().flatten();
-        let mut names = Vec::from_iter(entries.filter_map(|entry| entry.file_name().into_string().ok()));
-        names.sort_unstable();
-        names
-    }
-
     fn write(&self, origin: Origin, rescue: &Rescue) -> io::Result<String> {
-        let dir = self.own_dir()?;
+        let dir = self.own_dir(&self.locations.for_saving()?);
         if !dir.is_dir() {
             // The parents may be shared with other files of the package.
             dir.parent().map_or(Ok(()), fs::create_dir_all)?;
@@ -120,16 +104,13 @@ impl ArchiveDirectory {
         Ok(name)
     }
 
-    fn claim_all(&self, origin: Origin) -> Vec<(String, Rescue)> {
-        let Ok(dir) = self.own_dir() else { return Vec::new() };
-        if dir.is_dir()
-            && let Err(error) = self.unlock(&dir)
-        {
+    fn claim_all(&self, dir: &Path, origin: Origin) -> Vec<(String, Rescue)> {
+        if let Err(error) = self.unlock(dir) {
             tracing::warn!(%error, "the archives of closed files cannot be read");
         }
 
         let mut claimed = Vec::new();
-        for name in self.names().into_iter().filter(|name| name.starts_with(&self.prefix(origin))) {
+        for name in names_in(dir).into_iter().filter(|name| name.starts_with(&self.prefix(origin))) {
             let Some(stem) = name.strip_suffix(WAITING).or_else(|| name.strip_suffix(CLAIMED)) else { continue };
             match self.claim_one(&dir.join(&name), &dir.join(format!("{stem}{CLAIMED}"))) {
                 Ok(archive) => claimed.extend(archive),
@@ -157,9 +138,9 @@ impl ArchiveDirectory {
 
     async fn list(&self) -> Vec<Value> {
         self.blocking(|me| {
-            let Ok(dir) = me.own_dir() else { return Vec::new() };
-            let names = me.names().into_iter().filter(|name| name.ends_with(STAYING)).take(LISTED_MAX);
-            names.map(|name| describe(&dir.join(&name), name.ends_with(WAITING) || name.ends_with(CLAIMED))).collect()
+            let all = me.existing_dirs().into_iter().flat_map(|dir| names_in(&dir).into_iter().map(move |name| (dir.join(&name), name)));
+            let listed = all.filter(|(_, name)| name.ends_with(STAYING)).take(LISTED_MAX);
+            listed.map(|(path, name)| describe(&path, name.ends_with(WAITING) || name.ends_with(CLAIMED))).collect()
         })
         .await
     }
@@ -175,6 +156,14 @@ impl ArchiveDirectory {
             }
         })
     }
+}
+
+/// In order.
+fn names_in(dir: &Path) -> Vec<String> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let mut names = Vec::from_iter(entries.filter_map(|entry| entry.file_name().into_string().ok()));
+    names.sort_unstable();
+    names
 }
 
 fn describe(path: &Path, may_return: bool) -> Value {
@@ -205,12 +194,12 @@ impl Archives for ArchiveDirectory {
     }
 
     fn claim(&self, origin: Origin) -> BoxFuture<'static, Vec<(String, Rescue)>> {
-        self.blocking(move |me| me.claim_all(origin))
+        self.blocking(move |me| me.existing_dirs().iter().flat_map(|dir| me.claim_all(dir, origin)).collect())
     }
 
     fn remove(&self, name: String) -> BoxFuture<'static, ()> {
         self.blocking(move |me| {
-            let removed = fs::remove_file(&name).and_then(|()| File::open(me.own_dir()?)?.sync_all());
+            let removed = fs::remove_file(&name).and_then(|()| Path::new(&name).parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all()));
             if let Some(error) = removed.err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
                 tracing::warn!(%error, archive = name, "an archive that is no longer needed cannot be removed");
             }
