@@ -68,7 +68,7 @@ impl Names {
     /// False if the rename has to be a command.
     pub(super) async fn queue_rename(&self, s: &Arc<Session>, rename: Rename<'_>) -> Result<bool> {
         let Rename { from, to, mode, .. } = rename;
-        if mode == RenameMode::Exchange || !self.delegate(s, from.dir).await? {
+        if mode == RenameMode::Exchange || !self.may_queue_rename(s) || !self.delegate(s, from.dir).await? {
             return Ok(false);
         }
 

@@ -44,14 +44,14 @@ impl Names {
         if mode == RenameMode::Replace {
             self.keep_contents(&s, &to.dir, &a.new_name).await?;
         }
-        let is_plain = whiteout.is_none() && mode != RenameMode::Exchange;
+        let is_plain = whiteout.is_none() && mode != RenameMode::Exchange && self.may_queue_rename(&s);
         let is_shared_dir = a.parent == a.new_parent && from.dir.state.lock().lease.usable_share().is_some();
         if !(is_plain && is_shared_dir && Box::pin(self.queue_claimed_removal(&s, &from.dir, &a.name, Some(&a.new_name))).await?) {
             let (source, target) = (Place { dir: &from.dir, name: &a.name }, Place { dir: &to.dir, name: &a.new_name });
             self.queue_or_commit_rename(&s, Rename { from: source, to: target, mode, follows_data: false }, whiteout, thread).await?;
         }
         if self.tables.misses_syncs.load(Ordering::Relaxed) {
-            // During a stall the rename stays queued. A wait would lock the directories against the deletions that end it.
+            // If a stall begins now, the rename stays queued. A wait would lock the directories against the deletions that end it.
             s.stall.cancels(pin!(s.queue.drain())).await.unwrap_or(Ok(()))?;
         }
         self.listing_changed(&from.dir).await;
@@ -62,6 +62,11 @@ impl Names {
         }
         self.kernel.name_moved_in((&from.dir, &a.name), &to.dir, to.grant, &a.new_name);
         Ok(())
+    }
+
+    /// Where no sync arrives, a program relies on the commit of its rename. In a stall, the rename is therefore committed or refused.
+    pub(super) fn may_queue_rename(&self, s: &Session) -> bool {
+        !(self.tables.misses_syncs.load(Ordering::Relaxed) && s.stall.is_active())
     }
 
     async fn queue_or_commit_rename(&self, s: &Arc<Session>, rename: Rename<'_>, whiteout: Option<Owner>, thread: u32) -> Result<()> {

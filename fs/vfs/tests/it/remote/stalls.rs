@@ -128,6 +128,24 @@ async fn two_stalled_mounts_list_and_delete_in_their_common_directory() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_mount_that_learns_of_no_sync_refuses_a_rename_that_it_cannot_commit() {
+    let c = Cluster::new(1).await;
+    let a = c.mount("a").await;
+    a.commit_at_close();
+    let dir = make_directory(&a, "d", &["moved", "old"]).await;
+    let rename = || a.rename(RenameArgs { parent: dir, name: name("moved"), new_parent: dir, new_name: name("renamed"), flags: 0 });
+    copy_in(&a, dir, "new").await;
+    c.fill_until_stalled(&[&a]).await;
+
+    assert_eq!(promptly(rename()).await, Err(holdfast_fs_vfs::Error::NoSpace));
+    remove(&a, dir, "old").await;
+    assert_eq!(list(&a, dir).await, ["moved", "new"]);
+
+    c.relieve(&[&a]).await;
+    assert_eq!((rename().await, a.has_unsynced()), (Ok(()), false));
+}
+
+#[tokio::test(start_paused = true)]
 async fn old_files_beside_the_waiting_ones_can_be_read_listed_and_deleted() {
     let _reached = must_reach(&["vfs.waiting_names_reported"]);
     let mut c = Cluster::new(1).await;
