@@ -37,7 +37,7 @@ pub(crate) struct Losses {
     directory_losses: Mutex<directory_losses::DirectoryLosses>,
     foreign_losses: foreign_losses::ForeignLosses,
     successors: successors::Successors,
-    lost_paths: Mutex<paths::LostPaths>,
+    lost_paths: Mutex<paths::History>,
     /// The mount that this one has replaced lost changes, and no administrator has heard of that.
     pub has_crash_report: AtomicBool,
 }

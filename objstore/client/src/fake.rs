@@ -64,6 +64,7 @@ struct State {
     /// Errors for the next calls at each point, in order.
     faults: [VecDeque<Error>; POINTS],
     missing: VecDeque<u64>,
+    garbles_flush: bool,
     fenced: Vec<StripeRange>,
     osds: usize,
     up: usize,
@@ -119,6 +120,7 @@ impl Fake {
             counts: Counts::default(),
             faults: Default::default(),
             missing: VecDeque::new(),
+            garbles_flush: false,
             fenced: Vec::new(),
             osds: 6,
             up: 6,
@@ -168,6 +170,11 @@ impl Fake {
     /// The next write is answered with these shards missing (bits beyond its code are ignored).
     pub fn miss_next(&self, shards: u64) {
         self.state.lock().missing.push_back(shards);
+    }
+
+    /// The next flush answers with a first record that names no OSD, so the leader refuses its Publish.
+    pub fn garble_next_flush(&self) {
+        self.state.lock().garbles_flush = true;
     }
 
     /// Reads and flushes of this stripe fail with `Lost` from now on.
@@ -314,7 +321,7 @@ impl Objects for Fake {
         self.write(write)
     }
 
-    fn flush(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<Vec<Arc<StripeMeta>>>> {
+    fn flush(&self, mut stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<Vec<Arc<StripeMeta>>>> {
         Box::pin(async move {
             self.pass(Point::Flush).await?;
             let mut s = self.state.lock();
@@ -327,6 +334,9 @@ impl Objects for Fake {
                     Some(stored) => stored.flushed = true,
                     None => return Err(Error::Unavailable { up, need: meta.code.n() }),
                 }
+            }
+            if let Some(first) = stripes.first_mut().filter(|_| std::mem::take(&mut s.garbles_flush)) {
+                Arc::make_mut(first).osds.clear();
             }
             Ok(stripes)
         })

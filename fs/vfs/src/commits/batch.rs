@@ -32,6 +32,7 @@ struct Summary {
     created: Option<InodeId>,
     is_essential: bool,
     is_replacement: bool,
+    is_publish: bool,
     empties: bool,
 }
 
@@ -42,6 +43,7 @@ impl Summary {
             created: change.created(),
             is_essential: change.is_essential(),
             is_replacement: change.replacement().is_some(),
+            is_publish: matches!(change, Change::Publish(_)),
             empties: matches!(change, Change::Empty { .. }),
         }
     }
@@ -94,6 +96,8 @@ impl Commits {
         let mut steps = Vec::with_capacity(entries.len());
         // The user of each step. The steps that remain to be submitted are always the last ones.
         let mut uids = Vec::with_capacity(entries.len());
+        let numbered = entries.iter().rev().zip((0..=last).rev());
+        let mut numbers = Vec::from_iter(numbered.filter(|(entry, _)| entry.step.is_some()).map(|(_, number)| number));
         for entry in entries {
             steps.extend(entry.written_file().and_then(|file| publishes.remove(&file.ino)));
             uids.resize(steps.len(), entry.written_file().and_then(|file| file.last_writer.get()));
@@ -112,7 +116,7 @@ impl Commits {
             let cut = first_cut(&steps[..len], &inodes);
             let remaining_uids = &uids[uids.len() - steps.len()..];
             let rest = steps.split_off(cut.map_or(len, |(index, _)| index + 1));
-            steps = self.submit_batch(s, steps, remaining_uids, &inodes, &mut snapshots, &mut shared).await.inspect_err(end_session)?;
+            steps = self.submit_batch(s, steps, remaining_uids, &mut numbers, &inodes, &mut snapshots, &mut shared).await.inspect_err(end_session)?;
             if let Some((_, file)) = cut.filter(|_| steps.is_empty()) {
                 let is_published = Box::pin(self.publish_rest(s, file, snapshots.remove(&file.ino))).await;
                 if !is_published {
@@ -127,7 +131,6 @@ impl Commits {
         dirty.values().for_each(|file| file.state.lock().data.end_publish());
         drop(order);
 
-        self.delegations.returns.note_commit(s, last);
         inodes.values().for_each(|inode| self.dequeued(s, inode, last, dirty.contains_key(&inode.ino)));
         self.writer.forget_pressable();
         Ok(None)
@@ -204,11 +207,13 @@ impl Commits {
     }
 
     /// Removes the snapshots that it has published. Returns the steps from a replacement on whose Publish was refused.
+    /// `numbers` has the entries whose steps are not acknowledged, with the next one last.
     async fn submit_batch(
         &self,
         s: &Session,
         steps: Vec<Step>,
         uids: &[Option<u32>],
+        numbers: &mut Vec<u64>,
         inodes: &Inodes,
         snapshots: &mut Snapshots,
         shared: &mut Shared,
@@ -223,14 +228,19 @@ impl Commits {
             return Err(MetaError::Failed("unexpected reply to a batch".into()));
         };
 
-        for (index, (Summary { ino, created, is_essential, is_replacement, empties }, outcome)) in
+        let (mut result, mut acknowledged) = (Ok(Vec::new()), None);
+        for (index, (Summary { ino, created, is_essential, is_replacement, is_publish, empties }, outcome)) in
             summary.into_iter().zip(outcomes).enumerate()
         {
             match outcome {
                 Outcome::Failed(MetaError::PublishRefused(_)) if is_replacement && index > 0 => {
-                    return Ok(spare.split_off(index - first_replacement));
+                    result = Ok(spare.split_off(index - first_replacement));
+                    break;
                 }
-                Outcome::Failed(error) if is_essential => return Err(error),
+                Outcome::Failed(error) if is_essential => {
+                    result = Err(error);
+                    break;
+                }
                 // A failed Publish keeps its snapshot. A SetAttr fails only if the inode has been freed.
                 Outcome::Failed(_) => {}
                 Outcome::Done if empties => {
@@ -254,8 +264,16 @@ impl Commits {
                     }
                 }
             }
+            if !is_publish {
+                acknowledged = numbers.pop();
+            }
         }
-        Ok(Vec::new())
+
+        // If the session ends before the next command, a rescue starts from here.
+        if let Some(number) = acknowledged {
+            self.delegations.returns.note_commit(s, number);
+        }
+        result
     }
 
     fn dequeued(&self, s: &Session, inode: &Arc<Inode>, last: u64, was_written: bool) {

@@ -21,6 +21,19 @@ pub struct LostPaths {
     pub paths: Vec<String>,
 }
 
+#[derive(Default)]
+pub(super) struct History {
+    latest: LostPaths,
+    /// It counts again if everything of the latest eviction returns.
+    earlier: LostPaths,
+}
+
+impl History {
+    pub fn withdraw_latest(&mut self) {
+        self.latest = std::mem::take(&mut self.earlier);
+    }
+}
+
 type Places = BTreeMap<InodeId, (InodeId, Bytes)>;
 
 fn path_of(inode: &Inode, root: InodeId, places: &Places) -> String {
@@ -70,10 +83,11 @@ impl Losses {
         paths.iter().for_each(|path| tracing::warn!(?path, "unsynced changes were lost in the eviction"));
 
         paths.truncate(KEPT_MAX);
-        *self.lost_paths.lock() = LostPaths { count: lost.len(), paths };
+        let history = &mut *self.lost_paths.lock();
+        history.earlier = std::mem::replace(&mut history.latest, LostPaths { count: lost.len(), paths });
     }
 
     pub fn lost_paths(&self) -> LostPaths {
-        self.lost_paths.lock().clone()
+        self.lost_paths.lock().latest.clone()
     }
 }

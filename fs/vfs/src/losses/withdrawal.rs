@@ -46,6 +46,6 @@ impl Losses {
         reports.authors.into_iter().for_each(|thread| self.author_has_heard(thread, crate::types::Error::Io));
 
         self.withdrawn.fetch_add(reports.inodes.len() as u64, Ordering::Relaxed);
-        *self.lost_paths.lock() = Default::default();
+        self.lost_paths.lock().withdraw_latest();
     }
 }

@@ -187,7 +187,7 @@ fn item_of(inode: &Inode, replay: &mut Replay, places: &Places, is_above_new: bo
 
     let mut obstacle = st.track.was_locked.then_some(Obstacle::Locked);
     let data = match st.take_contents() {
-        // An acknowledged part of the lost batch has committed it.
+        // The session has ended just after the acknowledgement of its Publish.
         Contents::Clean if kind == Kind::File && replay.is_new(ino) && st.size() > 0 => return None,
         Contents::Clean if kind == Kind::File && replay.is_new(ino) => Some(Data::new(0, false, [])),
         // The bucket has it under its former name.
@@ -206,7 +206,7 @@ fn item_of(inode: &Inode, replay: &mut Replay, places: &Places, is_above_new: bo
 
             replay.updated.extend(is_update.then_some(ino));
             obstacle = obstacle.or((!is_closed).then_some(Obstacle::Open)).or(has_replaced.then_some(Obstacle::Replacement));
-            // A part of a batch has created it, and the rest was not acknowledged.
+            // The same, if that Publish had only a part of the file.
             obstacle = obstacle.or((is_supplement && replay.is_new(ino)).then_some(Obstacle::Changed));
             Some(data)
         }
@@ -276,6 +276,12 @@ impl Returns {
         let new_dirs = BTreeSet::from_iter(replay.added.keys().map(|(dir, _)| *dir));
         let above_new = BTreeSet::from_iter(new_dirs.into_iter().flat_map(|dir| places.chain(dir).0));
         let changed = Vec::from_iter(inodes.iter().filter(|inode| unclean.contains(&inode.ino)));
+        // The acknowledged commands of an unfinished batch have committed these.
+        let is_committed = |inode: &&&Arc<Inode>| {
+            let st = inode.state.lock();
+            !replay.inodes.contains_key(&inode.ino) && !replay.updated.contains(&inode.ino) && !st.has_dirty_data() && !st.data.has_dropped_data()
+        };
+        let committed = BTreeSet::from_iter(changed.iter().filter(is_committed).map(|inode| inode.ino));
         let mut items =
             Vec::from_iter(changed.iter().filter_map(|inode| item_of(inode, &mut replay, &places, above_new.contains(&inode.ino))));
         if items.iter().all(|item| item.kind == Kind::Dir || item.is_only_attributes()) {
@@ -298,7 +304,7 @@ impl Returns {
         let rescued = BTreeSet::from_iter(items.iter().filter(|item| item.obstacle.is_none()).map(|item| item.ino));
         let is_covered = |inode: &&Arc<Inode>| {
             let is_gone = replay.is_new(inode.ino) && !places.of.contains_key(&inode.ino) && inode.state.lock().opens == 0;
-            rescued.contains(&inode.ino) || is_gone || inode.kind == Kind::Dir && !replay.inodes.contains_key(&inode.ino)
+            rescued.contains(&inode.ino) || committed.contains(&inode.ino) || is_gone || inode.kind == Kind::Dir && !replay.inodes.contains_key(&inode.ino)
         };
         let is_everything = replay.spoilt.is_empty() && changed.iter().all(is_covered);
 

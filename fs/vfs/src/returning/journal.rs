@@ -119,7 +119,7 @@ impl Returns {
         }
     }
 
-    /// The entries up to `last` are committed. Call it before their inodes stop counting as queued.
+    /// The steps of the entries up to `last` are committed. Call it before their inodes stop counting as queued.
     pub fn note_commit(&self, s: &Session, last: u64) {
         // A rescue sees each step either in the journal or in the counters.
         let _unless_rescuing = self.settling.lock();

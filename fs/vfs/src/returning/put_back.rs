@@ -5,8 +5,9 @@
 //! overwrites anything of another client.
 
 use super::Returns;
-use super::rescue::{Data, Item, Obstacle, Rescue, Segment};
+use super::rescue::{Creation, Data, Item, Obstacle, Rescue, Segment};
 use crate::tables::Tables;
+use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_meta_client::dismissals::Dismissals;
 use holdfast_meta_client::ids::IdPool;
@@ -15,7 +16,7 @@ use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_client::StripeWrite;
 use holdfast_objstore_client::space::Claim;
 use holdfast_objstore_proto::meta::{
-    Attr, AttrChange, BATCH_STEPS_MAX, CHUNK_BYTES, Change, Command, Extent, Kind, Outcome, Owner, Publish, Reply, SetXattr, Step, TimeNs,
+    Attr, AttrChange, BATCH_STEPS_MAX, CHUNK_BYTES, Change, Command, Extent, Kind, Outcome, Owner, Publish, Reply, SetXattr, Step,
 };
 use holdfast_objstore_proto::shard::Hint;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
@@ -205,59 +206,74 @@ impl<'a> Attempt<'a> {
         self.tables.objects.write(write).await.map_err(retry)
     }
 
-    /// Returns whether every step has succeeded. A file and its data are in one batch.
+    /// Returns whether every step has succeeded.
+    ///
+    /// A batch goes on after a refused Publish. A new file therefore gets its data while it has no name, and its names in a later batch.
     async fn commit(&self, items: &[&Item], held: &BTreeMap<InodeId, Attr>, mut stored: BTreeMap<InodeId, Stored>) -> MetaResult<bool> {
         let mut renumbered = BTreeMap::new();
         for item in items.iter().filter(|item| item.creation.is_some()) {
             renumbered.insert(item.ino, self.ids.inode().await?);
         }
+        let id = |ino: InodeId| renumbered.get(&ino).copied().unwrap_or(ino);
         let now = self.tables.now();
 
-        let mut groups = Vec::new();
-        let mut last = Vec::new();
+        let (mut early, mut late, mut last) = (Vec::new(), Vec::new(), Vec::new());
+        // For each new directory, the committed one above it. An attempt that ends before it has changed a directory can be repeated.
+        let mut bases = BTreeMap::<InodeId, InodeId>::new();
+
         for item in items {
-            let number = held.get(&item.ino).map_or(0, |attr| attr.number) + 1;
-            let mut changes = changes_of(item, &renumbered, stored.remove(&item.ino).unwrap_or_default(), number, now);
-
-            // Each new entry changes the times of its directory.
-            let ino = renumbered.get(&item.ino).copied().unwrap_or(item.ino);
+            let ino = id(item.ino);
+            let base = item.creation.as_ref().map(|_| item.links[0].dir).map(|dir| bases.get(&dir).copied().unwrap_or(dir));
+            let xattrs = item.xattrs.iter().map(|(name, value)| Change::SetXattr(SetXattr::new(ino, name.clone(), value.clone())));
             let attrs = Change::SetAttr { ino, change: AttrChange { ctime: Some(now), ..item.attrs } };
-            if item.kind == Kind::Dir {
-                last.push(vec![attrs])
-            } else {
-                changes.push(attrs)
+
+            if let Some(&Data { size, .. }) = item.data.as_ref().filter(|data| data.size > 0) {
+                let (Stored { stripes, extents }, mtime) = (stored.remove(&item.ino).unwrap_or_default(), item.attrs.mtime.unwrap_or(now));
+                let number = held.get(&item.ino).map_or(0, |attr| attr.number) + 1;
+                let publish = Publish { ino, number, extents, stripes, inline: Vec::new(), size, mtime, ctime: now, clear_suid: false };
+                let create = base.map(|dir| Change::CreateUnnamed { dir, ino, mode: item.attrs.mode.unwrap_or(0), owner: owner_of(item) });
+
+                early.push(Vec::from_iter(create.into_iter().chain([Change::Publish(publish)]).chain(xattrs).chain([attrs])));
+                late.push((ino, names_of(item, None, &id)));
+                continue;
             }
-            groups.push(changes);
+
+            let mut changes = names_of(item, item.creation.as_ref(), &id);
+            changes.extend(xattrs);
+            if item.kind == Kind::Dir {
+                // Each new entry changes the times of its directory.
+                last.push((ino, vec![attrs]));
+                bases.extend(base.map(|base| (item.ino, base)));
+            } else {
+                changes.push(attrs);
+            }
+            late.push((ino, changes));
         }
 
-        for batch in batches_of(groups.into_iter().chain(last)) {
-            if !self.submit(batch).await? {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+        // The reaper frees a file without a name, unless it is open.
+        let unnamed = Vec::from_iter(early.iter().flatten().filter_map(Change::created));
+        try_join_all(Vec::from_iter(unnamed.into_iter().map(|ino| self.meta.opened(ino)))).await?;
+
+        let failed = self.submit(early).await?;
+        let rest = Vec::from_iter(late.into_iter().chain(last).filter(|(ino, _)| !failed.contains(ino)).map(|(_, changes)| changes));
+        Ok(self.submit(rest).await?.is_empty() && failed.is_empty())
     }
 
-    /// Returns whether every step has succeeded. A new file whose data was refused loses its names again.
-    async fn submit(&self, changes: Vec<Change>) -> MetaResult<bool> {
-        let outcomes = self.submit_batch(changes.clone()).await?;
-        let results = || changes.iter().zip(&outcomes).map(|(change, outcome)| (change, !matches!(outcome, Outcome::Failed(_))));
+    /// Returns the inodes with a step that has not succeeded. Nothing is sent after a failure on which later steps may depend.
+    async fn submit(&self, groups: Vec<Vec<Change>>) -> MetaResult<BTreeSet<InodeId>> {
+        let (mut failed, mut has_ended) = (BTreeSet::new(), false);
+        for batch in batches_of(groups.into_iter()) {
+            let steps = Vec::from_iter(batch.iter().map(|change| (change.created().unwrap_or(change.subject()), change.is_essential())));
+            let outcomes = if has_ended { Vec::new() } else { self.submit_batch(batch).await? };
 
-        let created = BTreeSet::from_iter(changes.iter().filter_map(Change::created));
-        let is_refused = |(change, is_done): &(&Change, bool)| !is_done && matches!(change, Change::Publish(_));
-        let hollow =
-            BTreeSet::from_iter(results().filter(is_refused).map(|(change, _)| change.subject()).filter(|ino| created.contains(ino)));
-        let unlinks = Vec::from_iter(results().filter_map(|(change, is_done)| match change {
-            Change::Create { dir, name, ino, .. } | Change::Link { dir, name, ino } if is_done && hollow.contains(ino) => {
-                Some(Change::Unlink { dir: *dir, name: name.clone() })
+            for (index, (ino, is_essential)) in steps.into_iter().enumerate() {
+                if matches!(outcomes.get(index), None | Some(Outcome::Failed(_))) {
+                    failed.insert(ino);
+                    has_ended |= is_essential;
+                }
             }
-            _ => None,
-        }));
-        if !unlinks.is_empty() {
-            self.submit_batch(unlinks).await?;
         }
-
-        Ok(results().filter(|(_, is_done)| *is_done).count() == changes.len())
+        Ok(failed)
     }
 
     async fn submit_batch(&self, changes: Vec<Change>) -> MetaResult<Vec<Outcome>> {
@@ -285,27 +301,23 @@ fn stripes_of(data: &Data) -> Vec<&[Segment]> {
     stripes
 }
 
-/// All steps of an item but the one for its attributes. `renumbered` has the ids of the new inodes, and `number` is that of its Publish.
-fn changes_of(item: &Item, renumbered: &BTreeMap<InodeId, InodeId>, stored: Stored, number: u64, now: TimeNs) -> Vec<Change> {
-    let id = |ino: InodeId| renumbered.get(&ino).copied().unwrap_or(ino);
+fn owner_of(item: &Item) -> Owner {
+    Owner { uid: item.attrs.uid.unwrap_or(0), gid: item.attrs.gid.unwrap_or(0) }
+}
+
+/// The steps for an item's uncommitted names. With `creation`, the first of them creates it. `id` gives the present number of an inode.
+fn names_of(item: &Item, creation: Option<&Creation>, id: &impl Fn(InodeId) -> InodeId) -> Vec<Change> {
     let (ino, mut links) = (id(item.ino), item.links.iter().filter(|link| !link.is_committed));
     let mut changes = Vec::new();
 
-    if let Some(creation) = &item.creation
+    if let Some(creation) = creation
         && let Some(link) = links.next()
     {
         let (kind, mode, rdev, target) = (item.kind, item.attrs.mode.unwrap_or(0), creation.rdev, creation.target.clone());
-        let owner = Owner { uid: item.attrs.uid.unwrap_or(0), gid: item.attrs.gid.unwrap_or(0) };
-        changes.push(Change::Create { dir: id(link.dir), name: link.name.clone(), ino, kind, mode, owner, rdev, target });
-    }
-    if let Some(&Data { size, .. }) = item.data.as_ref().filter(|data| data.size > 0) {
-        let (Stored { stripes, extents }, mtime) = (stored, item.attrs.mtime.unwrap_or(now));
-        let publish = Publish { ino, number, extents, stripes, inline: Vec::new(), size, mtime, ctime: now, clear_suid: false };
-        changes.push(Change::Publish(publish));
+        changes.push(Change::Create { dir: id(link.dir), name: link.name.clone(), ino, kind, mode, owner: owner_of(item), rdev, target });
     }
 
     changes.extend(links.map(|link| Change::Link { dir: id(link.dir), name: link.name.clone(), ino }));
-    changes.extend(item.xattrs.iter().map(|(name, value)| Change::SetXattr(SetXattr::new(ino, name.clone(), value.clone()))));
     changes
 }
 

@@ -34,7 +34,8 @@ impl Vfs {
             self.secure_at_close(thread, id, &handle).await?;
             self.commits.commit_unless_kept(&handle, || self.closes_own_changes(thread, &handle)).await?;
             self.commits.flush(id).await?;
-            if self.commits_at_close() && !handle.inode.state.lock().is_nameless() && self.closes_own_changes(thread, &handle) {
+            let commits = self.commits_at_close() || self.is_orphan_until_commit(&handle);
+            if commits && !handle.inode.state.lock().is_nameless() && self.closes_own_changes(thread, &handle) {
                 Box::pin(self.commits.commit_closed(id)).await?;
             }
             Result::Ok(())
@@ -44,6 +45,12 @@ impl Vfs {
         handle.inode.state.lock().data.note_close_result(flushed.is_err());
         flushed.inspect_err(|error| self.losses.author_has_heard(thread, *error))?;
         self.losses.report_to_author(thread).await
+    }
+
+    /// Whether the leader knows the file without the name that is queued for it. After an eviction, it would free the committed bytes.
+    fn is_orphan_until_commit(&self, handle: &Handle) -> bool {
+        let st = handle.inode.state.lock();
+        self.tables.leased && self.tables.config.archives.is_some() && st.namespace.is_being_linked() && !st.namespace.is_being_created()
     }
 
     /// The close of a process that has written syncs the file under `syncclose`, and otherwise waits while the leader is silent.

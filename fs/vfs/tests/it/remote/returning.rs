@@ -6,25 +6,33 @@ use super::{Cluster, LEASE, SECOND, open};
 use crate::rig::*;
 use holdfast_fs_vfs::locks::LockMode::Exclusive;
 use holdfast_fs_vfs::{Archives, Config, Error, HandleId, NodeId, Origin, ROOT, RenameArgs, Rescue, SetAttrArgs, SetTime, SetXattrArgs};
+use holdfast_meta_core::read;
 use holdfast_meta_server::Release;
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_client::fake::Point;
 use holdfast_objstore_proto::meta::{XATTR_ACCESS_ACL, XATTR_DEFAULT_ACL, XattrCondition};
 use holdfast_objstore_rpc::Service;
 use holdfast_objstore_rpc::sim::{Direction, Verdict};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use tokio::time::sleep;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
 
 type File = (NodeId, HandleId);
+
+/// Longer than every limit of a stop.
+const HOUR: Duration = Duration::from_secs(3600);
 
 /// The archives of one machine.
 #[derive(Debug, Default)]
 struct Machine {
-    archives: Mutex<BTreeMap<String, Vec<u8>>>,
+    archives: Arc<Mutex<BTreeMap<String, Vec<u8>>>>,
     is_full: AtomicBool,
+    /// How long its disk takes for an archive.
+    save_time: Mutex<Duration>,
 }
 
 impl Machine {
@@ -41,8 +49,12 @@ impl Archives for Machine {
 
         let (name, mut archive) = (format!("{}-{}", rescue.name(), rescue.may_return()), Vec::new());
         rescue.write_archive(&mut archive).unwrap();
-        self.archives.lock().insert(name.clone(), archive);
-        Box::pin(ready(Ok(name)))
+        let (archives, time) = (self.archives.clone(), *self.save_time.lock());
+        Box::pin(async move {
+            sleep(time).await;
+            archives.lock().insert(name.clone(), archive);
+            Ok(name)
+        })
     }
 
     fn claim(&self, _: Origin) -> BoxFuture<'static, Vec<(String, Rescue)>> {
@@ -365,6 +377,154 @@ async fn a_file_that_the_first_command_of_a_lost_batch_has_committed_is_not_arch
 
     assert!(s.read("dir/old").await.unwrap().len() < 8 << 20, "a later command is lost");
     assert_eq!((s.read("dir/whole").await, s.machine.paths()), (Some("committed".into()), Vec::new()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_rest_of_a_directory_returns_after_a_partly_acknowledged_batch() {
+    let s = Scene::with(Config { batch_extents_max: 2, ..Config::default() }).await;
+    let long = save(&s.a, ROOT, "long", "old contents").await;
+    s.a.syncfs().await.unwrap();
+    let (vfs, before) = (Arc::downgrade(&s.a.vfs), s.a.metrics().vfs_publishes.get());
+
+    // The first command ends within the update.
+    let update = (long, s.a.open_as(long, libc::O_WRONLY).await);
+    for number in 0..8 {
+        s.a.put_direct(update, number << 20, noise(number, 1 << 20)).await;
+    }
+    let sub = s.a.mkdir(s.dir, "sub").await;
+    save(&s.a, s.dir, "first", "committed").await;
+    close(&s.a, update).await;
+    save(&s.a, s.dir, "second", "returns").await;
+    save(&s.a, sub, "third", "returns too").await;
+
+    s.c.net.intercept(move |sent| {
+        let has_published = vfs.upgrade().is_some_and(|vfs| vfs.metrics().vfs_publishes.get() > before);
+        if has_published && sent.service == Service::Meta { Verdict::Drop } else { Verdict::Deliver }
+    });
+    sleep(2 * SECOND).await;
+    s.cut();
+    s.c.net.clear_intercept();
+    assert_eq!(s.list().await, ["first", "old", "sub"]);
+    s.heal().await;
+
+    assert_eq!((s.read("dir/second").await, s.read("dir/sub/third").await), (Some("returns".into()), Some("returns too".into())));
+    assert_eq!((s.read("dir/first").await, s.machine.paths()), (Some("committed".into()), Vec::new()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_returning_file_never_has_its_name_without_its_data() {
+    let s = Scene::new().await;
+    s.cut();
+    let sub = s.a.mkdir(s.dir, "sub").await;
+    save(&s.a, sub, "refused", "stays").await;
+    save(&s.a, sub, "accepted", "returns").await;
+    s.list().await;
+
+    // An eviction can follow any message, and leave the committed state of that moment.
+    let (leader, seen) = (s.c.leader(), Arc::new(Mutex::new(BTreeSet::new())));
+    let (bucket, states) = (leader.bucket(&name("home")).unwrap().id, seen.clone());
+    s.c.net.intercept(move |_| {
+        for path in ["dir/sub/refused", "dir/sub/accepted"] {
+            if let Ok(Ok((attr, _))) = leader.read(|kv| read::resolve(kv, bucket, &name(path))) {
+                states.lock().insert((path, attr.size));
+            }
+        }
+        Verdict::Deliver
+    });
+    s.c.fake.garble_next_flush();
+    s.c.net.rejoin("a");
+    sleep(2 * LEASE).await;
+    s.c.net.clear_intercept();
+
+    assert_eq!(*seen.lock(), BTreeSet::from([("dir/sub/accepted", 7)]));
+    assert_eq!((s.machine.paths(), s.c.leader().check()), (vec!["dir/sub/refused".into()], Ok(Vec::new())));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_close_of_a_linked_file_commits_its_name_if_the_leader_could_free_it() {
+    let s = Scene::new().await;
+    for (entry, is_synced) in [("brief", false), ("synced", true)] {
+        let made = s.a.tmpfile(WHO, s.dir, 0o600, libc::O_WRONLY).await.unwrap();
+        let file = (made.entry.attr.node, made.open.handle);
+        s.a.put(file, 0, "contents").await;
+        if is_synced {
+            s.a.fsync(file.1, false).await.unwrap();
+        }
+
+        s.a.link(file.0, s.dir, name(entry)).await.unwrap();
+        close(&s.a, file).await;
+        assert_eq!(s.a.has_unsynced(), !is_synced, "{entry}");
+    }
+
+    s.cut();
+    assert_eq!((s.list().await.len(), s.read("dir/synced").await), (3, Some("contents".into())));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_complete_return_leaves_the_paths_of_an_earlier_eviction() {
+    let s = Scene::new().await;
+    let old = s.a.find(s.dir, "old").await.unwrap().attr.node;
+    let update = (old, s.a.open_as(old, libc::O_WRONLY).await);
+    s.cut();
+    s.a.put(update, 0, "OLD").await;
+    s.list().await;
+    assert_eq!(s.read("dir/old").await, Some("old contents".into()));
+    s.heal().await;
+    assert_eq!(s.a.fsync(update.1, false).await, Err(Error::Io));
+    s.a.release(update.1);
+    let earlier = s.a.lost_paths();
+    assert_eq!((earlier.count, s.a.dropped_writes()), (1, 1));
+
+    save(&s.a, s.dir, "before", "committed").await;
+    s.a.syncfs().await.unwrap();
+    s.cut();
+    save(&s.a, s.dir, "new", "returns").await;
+    assert_eq!(s.list().await, ["before", "old"]);
+    s.c.net.heal();
+    sleep(2 * LEASE).await;
+
+    assert_eq!(s.read("dir/new").await, Some("returns".into()));
+    assert_eq!((s.a.lost_paths(), s.a.dropped_writes()), (earlier, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_waits_for_a_slow_archive_and_a_sync_gives_up() {
+    for case in ["shutdown", "second interrupt", "after an eviction"] {
+        let s = Scene::new().await;
+        *s.machine.save_time.lock() = HOUR;
+        s.cut();
+        save(&s.a, s.dir, "new", "contents").await;
+
+        if case == "after an eviction" {
+            s.list().await;
+            s.heal().await;
+            assert_eq!(timeout(3 * LEASE, s.a.sync_keeping_errors()).await, Ok(Err(Error::Io)));
+            assert_eq!(s.machine.paths(), [""; 0]);
+        }
+        if case == "second interrupt" {
+            s.a.save_closed_files().await;
+        } else {
+            assert_eq!(s.a.shutdown().await, Err(Error::Io), "{case}");
+        }
+        assert_eq!(s.machine.paths(), ["dir/new"], "{case}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_return_that_hangs_delays_programs_for_a_while_and_no_stop() {
+    let s = Scene::new().await;
+    s.cut();
+    save(&s.a, s.dir, "new", "contents").await;
+    s.list().await;
+
+    let _hung = s.c.fake.hold(Point::Write);
+    s.c.net.heal();
+    s.c.fake.parked(Point::Write, 1).await;
+    assert!(timeout(LEASE, s.a.find(s.dir, "old")).await.is_err(), "a program would miss the file");
+    assert_eq!(timeout(2 * LEASE, s.a.find(s.dir, "new")).await, Ok(None));
+
+    assert_eq!(timeout(LEASE, s.a.shutdown()).await, Ok(Err(Error::Io)));
+    assert_eq!(s.machine.paths(), ["dir/new"]);
 }
 
 #[tokio::test(start_paused = true)]
