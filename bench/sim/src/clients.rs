@@ -3,6 +3,7 @@
 pub(crate) mod audit;
 mod gateway;
 mod hung;
+mod machine;
 mod mount;
 mod tap;
 mod tapped;
@@ -11,6 +12,7 @@ mod window;
 pub use audit::look;
 pub use gateway::{Backend, Gateway};
 pub use hung::Hung;
+pub use machine::Machine;
 pub use mount::Mount;
 pub use tap::{Pause, Point, Tap};
 pub use tapped::Tapped;

@@ -25,6 +25,7 @@ mod setup;
 mod trace;
 mod upkeep;
 
+pub use clients::Machine;
 pub use planted::Bug;
 
 use clock::SimClock;

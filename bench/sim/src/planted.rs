@@ -68,6 +68,10 @@ pub enum Bug {
     UnsharedCopy,
     /// Writes are refused until a deleted file has been freed. Only a scripted test plants it.
     DeletedFilesCount,
+    /// Mounts save no archive of their closed files. Only a scripted test plants it.
+    NoArchive,
+    /// A return compares no change counter. Only a scripted test plants it.
+    UncheckedReturn,
     /// A voter that has lost its log votes at once. Only a scripted test exposes it, so it is not in [`Bug::ALL`].
     ForgetfulVote,
 }

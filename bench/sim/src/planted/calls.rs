@@ -1,10 +1,12 @@
 //! Bugs between a program and its mount.
 
 use super::Bug;
+use crate::clients::Machine;
 use crate::search::files::buffered;
-use holdfast_fs_vfs::{CopyArgs, Error, HandleId, NodeId, ReadArgs, Vfs};
+use holdfast_fs_vfs::{Config, CopyArgs, Error, HandleId, NodeId, ReadArgs, Vfs};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -30,6 +32,14 @@ impl Calls {
 
     pub fn writes_late(&self) -> bool {
         self.bug == Some(Bug::LateWrite)
+    }
+
+    /// The settings of a mount that has archives, with a bug in them.
+    pub fn with_archives(&self, config: Config, machine: Arc<Machine>) -> Config {
+        if self.bug == Some(Bug::NoArchive) {
+            return config;
+        }
+        Config { archives: Some(machine), returns_unchecked: self.bug == Some(Bug::UncheckedReturn), ..config }
     }
 
     pub fn strike(&self, mount: usize) {

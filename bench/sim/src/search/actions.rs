@@ -14,6 +14,7 @@ pub mod faults;
 mod files;
 mod flash;
 pub mod lingering;
+mod moves;
 mod objects;
 mod offline;
 pub mod owner_quotas;
@@ -151,6 +152,10 @@ actions! {
     Files 2 Alone "idle" files::idle { seconds: OneOf(&[1, 3, 7, 25]) }
     Files 1 Alone "settle" properties::settle_step { thorough: Percent(30) }
     Files 0 Call "intrude" files::intrude { mount: MOUNT, path: Path, how: OneOf(&[0, 1, 2, 2]), forget: Percent(30) }
+    Files 0 Call "move-in" moves::move_in {
+        mount: MOUNT, dir: Below(2), count: OneOf(&[3, 8]), kib: OneOf(&[1, 20, 70, 70, 300]), gap: OneOf(&[0, 30, 100]), early: Percent(40)
+    }
+    Files 0 Call "meddle" moves::meddle { mount: MOUNT, dir: Below(2), how: OneOf(&[0, 0, 0, 1, 2, 3]) }
     Files 0 Alone "check" properties::check {}
     Files 0 Pause "hold" pauses::hold { mount: MOUNT, call: CALL, skip: SKIP, after: Percent(60), steps: OneOf(&[1, 2, 3]), ms: OneOf(&[30, 200, 200, 1200]) }
     Races 5 Call "race" races::race { contend: Percent(30), calls: OneOf(&[8, 20]) }

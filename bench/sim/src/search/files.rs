@@ -58,6 +58,8 @@ pub struct Open {
     received: Cell<u64>,
     /// A call through it has created or changed the file.
     has_changed: Cell<bool>,
+    /// The session in which it has created the file.
+    creator: Cell<Option<Author>>,
     /// The session in which it holds the file's lock.
     pub lock: Cell<Option<Author>>,
 }
@@ -270,6 +272,7 @@ impl<'a> User<'a> {
             failed,
             received: Cell::new(0),
             has_changed: Cell::new(false),
+            creator: Cell::new(None),
             lock,
         }
     }
@@ -287,6 +290,7 @@ impl<'a> User<'a> {
             self.run.effect(self.place, Feature::Files);
             let open = self.opened(path, file, created.entry.attr.node, created.open.handle);
             open.has_changed.set(true);
+            open.creator.set(Some(self.run.author(&self.mount)));
             return Ok((open, claimed));
         };
         let claimed = self.claim_file(file)?;
@@ -315,8 +319,13 @@ impl<'a> User<'a> {
         let parent = self.parent(path).await?.0;
         let file = self.run.model.borrow_mut().new_file(self.place, Cells::default());
         let claimed = self.claim_file(file)?;
+        let creator = self.run.author(&self.mount);
         match self.call(self.vfs().tmpfile(CALLER, parent, 0o644, libc::O_RDWR)).await {
-            Ok(made) => Ok((self.opened(path, file, made.entry.attr.node, made.open.handle), claimed)),
+            Ok(made) => {
+                let open = self.opened(path, file, made.entry.attr.node, made.open.handle);
+                open.creator.set(Some(creator));
+                Ok((open, claimed))
+            }
             Err(Error::NotFound | Error::Stale) => Err(Stop::Skipped),
             Err(error) => Err(self.fail("O_TMPFILE", error)),
         }
@@ -574,12 +583,32 @@ impl<'a> User<'a> {
         self.run.planted.before_close(self.vfs(), open.handle).await;
         if self.vfs().commits_at_close() {
             Box::pin(self.close_and_commit(open)).await?;
+        } else if self.has_archives() {
+            let close = Box::pin(self.vfs().flush_for(CALLER.pid, open.handle));
+            self.call(close).await.map_err(|error| self.fail_on(open, "close", error))?;
         } else {
             self.call(self.vfs().flush(open.handle)).await.map_err(|error| self.fail_on(open, "close", error))?;
         }
         self.run.note(format_args!("{}: close of file {}", self.mount.address, open.file));
         self.mark_closed(open.file);
+        self.mark_closed_new(open);
         Ok(())
+    }
+
+    fn has_archives(&self) -> bool {
+        self.run.clients.machines.of(&self.mount).is_some()
+    }
+
+    /// A program such as `mv` deletes its source now, unless one of its calls has failed.
+    fn mark_closed_new(&self, open: &Open) {
+        let Some(creator) = open.creator.get().filter(|_| self.has_archives() && open.failed.get().1 == 0) else { return };
+        let model = &mut *self.run.model.borrow_mut();
+        let file = model.tree(self.place).files.get_mut(&open.file).expect("it is open");
+
+        file.closed_new = Some((creator, file.changes.len()));
+        if file.keeper().is_some() {
+            file.changes.iter_mut().for_each(|change| change.may_be_dropped = false);
+        }
     }
 
     /// On a mount that learns of no `sync`. A file without a name is not committed.
@@ -641,9 +670,9 @@ impl<'a> User<'a> {
                 replaced.inspect(|_| self.mark_renamed(file, to));
                 self.vfs().rename(args).await.inspect(|()| _ = replaced.inspect(|_| self.mark_closed(file)))
             };
-            let stalls = (self.vfs().commits_at_close() && !self.vfs().awaits_space()).then(|| self.vfs().stalls());
+            let stalls = self.vfs().commits_at_close().then(|| self.vfs().stalls());
             let renamed = self.rebind("rename", &[(from, None), (to, Some(file))], rename).await;
-            // During a stall the rename stays queued.
+            // The rename stays queued if a stall begins meanwhile.
             if renamed.is_ok() && stalls == Some(self.vfs().stalls()) {
                 self.cover_naming([from, to]);
             }

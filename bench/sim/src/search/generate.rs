@@ -30,6 +30,7 @@ use holdfast_objstore_proto::Code;
 /// | `grows` | The cluster begins with one disk or one host, and grows to its layout before the first step |
 /// | `closing_mounts` | One bit for each mount that learns of no `sync`, and so commits at a close and a rename. The others then also get a `sync` that discards its error |
 /// | `previous_level` | A networked cluster begins at format level 9, until a step `upgrade` |
+/// | `archives` | Remote mounts save their closed new files when a session ends, and put them back. No fault then excuses the loss of such a file |
 pub const SETTINGS: &[&str] = &[
     "seed",
     "hosts",
@@ -56,6 +57,7 @@ pub const SETTINGS: &[&str] = &[
     "grows",
     "closing_mounts",
     "previous_level",
+    "archives",
 ];
 
 /// Hosts, disks, further voters, K and M. Three devices in one process are left out: one alone cannot tell which log is the newest.
@@ -147,6 +149,18 @@ fn add_compression(seed: u64, focus: [u64; 3], steps: &mut Vec<Step>) {
     }
     steps.insert(generator.rng.below(steps.len() as u64) as usize, later);
     steps.insert(0, first);
+}
+
+/// Lets each fault that the plan has meet closed files that nobody has synced. It takes nothing from the plan's random stream.
+fn add_moves(seed: u64, focus: [u64; 3], features: &[Feature], steps: &mut Vec<Step>) {
+    let mut generator = Generator { rng: Rng::new(seed ^ 0x307e5), focus, is_small: true };
+    for faults in [&["isolate"][..], &["isolate", "power-cut"], &["blackout"]] {
+        let scene = generator.around_move(faults, 30);
+        if scene.iter().all(|step| features.contains(&step.action.feature)) {
+            let place = generator.rng.below(steps.len() as u64) as usize;
+            steps.splice(place..place, scene);
+        }
+    }
 }
 
 fn features_of(bug: Bug) -> &'static [Feature] {
@@ -246,6 +260,33 @@ impl Generator {
         let (add, remove) = if has_bulk && self.rng.coin() { ("make-many", "thin") } else { ("write-sparse", "free") };
         let mut steps = Vec::from([add, "sync-replica", remove, "sync-replica"].map(|name| self.named(name)));
         steps.iter_mut().for_each(|step| step.values.set("overlap", 0));
+        steps
+    }
+
+    /// The `faults` begin while a mount moves files in. An isolation lasts `seconds`, and a power cut hits the leader.
+    /// The next mount then uses the directory.
+    fn around_move(&mut self, faults: &[&str], seconds: u64) -> Vec<Step> {
+        let mut work = self.named("move-in");
+        let (mount, dir) = (work.values.get("mount"), work.values.get("dir"));
+        work.values.set("overlap", 1);
+        let span_ms = 100 + work.values.get("count") * work.values.get("gap");
+
+        let mut steps = vec![work];
+        for name in faults {
+            let mut fault = self.named(name);
+            let values = match *name {
+                "isolate" => vec![("mount", mount), ("seconds", seconds), ("evict", 0), ("pause", self.rng.below(span_ms))],
+                "power-cut" => vec![("site", 0), ("host", actions::faults::LEADER), ("pause", self.rng.below(700 * seconds))],
+                _ => vec![("pause", self.rng.below(span_ms))],
+            };
+            values.into_iter().for_each(|(name, value)| fault.values.set(name, value));
+            steps.push(fault);
+        }
+
+        let mut meddle = self.named("meddle");
+        meddle.values.set("mount", (mount + 1) % 3);
+        meddle.values.set("dir", dir);
+        steps.push(meddle);
         steps
     }
 
@@ -397,6 +438,11 @@ impl Plan {
         if has_rounds {
             steps.extend(generator.damage_between_rounds(has(Feature::Bulk)));
             steps.push(generator.named("settle"));
+        }
+        // The checker of a race's names knows no file that appears after it was seen absent.
+        if hosts > 1 && bug.is_none() && steps.iter().all(|step| step.action.name != "race") {
+            settings.set("archives", 1);
+            add_moves(seed, focus, &features, &mut steps);
         }
         if bug.is_none() {
             add_flash(seed, focus, has(Feature::Full), &mut steps);

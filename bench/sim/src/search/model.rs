@@ -6,7 +6,7 @@
 mod file;
 mod tree;
 
-pub use file::{ANY, Author, Cells, Change, Edit, File, FileId, Lost, Outcome, Targets, Ticket};
+pub use file::{ANY, Author, Cells, Change, Edit, File, FileId, Lost, Name, Outcome, Targets, Ticket};
 pub use tree::{Doubts, EXPIRING, Found, Tree, Version};
 
 use super::feature::Feature;

@@ -3,6 +3,7 @@
 use super::files::{Open, User};
 use super::kernel::Kernel;
 use super::model::{Author, Doubts, Edit, FileId, HOME, Lost, Outcome, Place, Session, Ticket, site_of, twin_of};
+use super::properties::closed::Machines;
 use super::properties::told;
 use super::run::Run;
 use super::site::{Access, PATIENCE, Site, poll};
@@ -75,12 +76,13 @@ pub struct Clients {
     pub releases: RefCell<BTreeMap<(Place, FileId), BTreeMap<Author, Ticket>>>,
     /// The number of ballast files so far.
     pub ballast: Cell<usize>,
+    pub machines: Machines,
 }
 
 impl Clients {
     pub fn new(place: Place) -> Clients {
-        let (slots, starting, gateways, processes, claims, releases, ballast) = Default::default();
-        Clients { wanted: [place; MOUNTS].map(Cell::new), slots, starting, gateways, processes, claims, releases, ballast }
+        let (slots, starting, gateways, processes, claims, releases, ballast, machines) = Default::default();
+        Clients { wanted: [place; MOUNTS].map(Cell::new), slots, starting, gateways, processes, claims, releases, ballast, machines }
     }
 
     pub fn running(&self, slot: usize) -> Option<Rc<Mount>> {
@@ -124,7 +126,12 @@ impl Run {
         Ok(self.connect(site, self.clients.new_number()).await.ok_or_else(|| stuck("a client cannot connect"))?.0)
     }
 
+    /// It saves no archives.
     pub async fn start_mount(&self, place: Place) -> Option<Rc<Mount>> {
+        self.start_mount_with(place, false).await
+    }
+
+    async fn start_mount_with(&self, place: Place, has_archives: bool) -> Option<Rc<Mount>> {
         let (number, kernel, site) = (self.clients.new_number(), Kernel::new(self.settings.get("jitter")), site_of(place));
         let ((access, clock), name) = (self.connect(site, number).await?, self.primary_name(place)?);
 
@@ -140,6 +147,7 @@ impl Run {
             notes_reads: !starts_read_only,
             ..self.site(site).setup.mount_config()
         };
+        let config = if has_archives { self.planted.with_archives(config, self.clients.machines.add(number, place)) } else { config };
         let connect = Vfs::connect(
             Arc::new(Tapped { inner: access.meta.clone(), tap: tap.clone() }),
             objects.clone(),
@@ -187,7 +195,8 @@ impl Run {
         let wanted = clients.wanted[slot].get();
         let place = [wanted, twin_of(wanted)].into_iter().find(is_mountable).unwrap_or(HOME);
         let gate = self.gates[place].try_read().ok()?;
-        let mount = self.start_mount(place).await?;
+        let is_remote = self.site(site_of(place)).world().is_some();
+        let mount = self.start_mount_with(place, is_remote && self.settings.is("archives")).await?;
         if self.settings.get("closing_mounts") >> slot & 1 == 1 {
             mount.vfs.commit_at_close();
         }
@@ -267,6 +276,8 @@ impl Run {
             self.note_dropped_writes(mount);
             super::properties::space::note_passing_overwrites(self, mount);
         }
+        self.clients.machines.note_returns(&mut self.model.borrow_mut());
+
         let (mut lost, mut listed) = (Lost::new(), BTreeMap::new());
         for (author, session) in self.model.borrow_mut().sessions.iter_mut().enumerate() {
             let own = mounts.iter().find(|mount| mount.number == session.process);
@@ -292,7 +303,7 @@ impl Run {
         doubts
     }
 
-    /// A mount keeps no copy of what the OSDs have taken. If they then fail beyond what a write tolerates, it records a loss and goes on.
+    /// If the OSDs fail beyond what a write tolerates, a mount records a loss and goes on. That excuses no closed new file that it keeps.
     fn note_dropped_writes(&self, mount: &Mount) {
         let dropped = mount.vfs.dropped_writes();
         if mount.dropped.replace(dropped) == dropped || !self.site(site_of(mount.place)).may_drop_writes.get() {
@@ -300,7 +311,8 @@ impl Run {
         }
         let author = Some(self.author(mount));
         let model = &mut *self.model.borrow_mut();
-        for change in model.tree(mount.place).files.values_mut().flat_map(|file| &mut file.changes) {
+        let files = model.tree(mount.place).files.values_mut().filter(|file| file.keeper().is_none());
+        for change in files.flat_map(|file| &mut file.changes) {
             if change.author == author && change.cover.is_none() && change.outcome == Outcome::Done {
                 change.may_be_dropped = true;
             }

@@ -2,7 +2,7 @@
 //!
 //! | Property | Judged in |
 //! |---|---|
-//! | Kept, Ordered | `model` at every read, [`committed`] after every program, [`shards`] all the time, and [`kept`] at every audit |
+//! | Kept, Ordered | `model` at every read, [`committed`] after every program, [`shards`] all the time, and [`kept`] and [`closed`] at every audit |
 //! | Told | [`told`], and the reference state's rule for `fsync` |
 //! | Harmless | [`harmless`] |
 //! | Bounded | [`bounded`] |
@@ -12,6 +12,7 @@
 //! | Contained | [`contained`], in a step of its own |
 
 pub mod bounded;
+pub mod closed;
 pub mod committed;
 pub mod contained;
 pub mod copies;
@@ -112,6 +113,7 @@ async fn end_faults(run: &Run) -> Result<(), Broken> {
 /// Closes every file and syncs every mount. Returns whether all of them have succeeded.
 async fn sync_mounts(run: &Run) -> Result<bool, Broken> {
     run.await_sessions().await?;
+    Box::pin(closed::await_returns(run)).await?;
     let mut is_synced = true;
     for mount in run.clients.all() {
         let user = User::without_gate(run, mount.clone());
@@ -132,6 +134,8 @@ async fn sync_mounts(run: &Run) -> Result<bool, Broken> {
         }
         told::check_evictions(run, &mount)?;
     }
+
+    Box::pin(closed::await_returns(run)).await?;
     Ok(is_synced)
 }
 

@@ -432,6 +432,7 @@ impl Run {
         REQUIRED_EVENTS.iter().for_each(|event| self.coverage.lock().add(Kind::Event, event, 0));
         self.coverage.lock().add(Kind::Event, properties::contained::JUDGED, 0);
         self.coverage.lock().add(Kind::Event, super::actions::upgrade::RAISED, 0);
+        properties::closed::EVENTS.iter().for_each(|event| self.coverage.lock().add(Kind::Event, event, 0));
         super::actions::lingering::required_events().for_each(|event| self.coverage.lock().add(Kind::Event, &event, 0));
         super::actions::owner_quotas::required_events().for_each(|event| self.coverage.lock().add(Kind::Event, &event, 0));
         let (digest, seconds) = (self.trace.digest().0, self.clock.now_ns() / 1_000_000_000);

@@ -4,20 +4,17 @@
 
 use bytes::Bytes;
 use futures::future::join;
+use holdfast_bench_sim::Machine;
 use holdfast_bench_sim::multinode::{Broken, Mounted, World, simulate, stuck};
 use holdfast_fs_vfs::{
-    Archives, Caller, Config, CreateArgs, Error, HandleId, LookupReply, MknodArgs, NodeId, OpenFlags, Origin, ROOT, ReadArgs, Rescue, Vfs,
-    WriteArgs,
+    Caller, Config, CreateArgs, Error, HandleId, LookupReply, MknodArgs, NodeId, OpenFlags, ROOT, ReadArgs, Vfs, WriteArgs,
 };
-use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::sim::Rng;
 use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::meta::Kind;
 use holdfast_objstore_rpc::Peer;
-use parking_lot::Mutex;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::future::ready;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,40 +42,6 @@ enum Fault {
 }
 
 const FAULTS: [Fault; 5] = [Fault::Listing, Fault::SecondWriter, Fault::Failover, Fault::Stop, Fault::PowerCut];
-
-/// The archives of one machine.
-#[derive(Debug, Default)]
-struct Machine {
-    archives: Mutex<BTreeMap<String, Vec<u8>>>,
-    /// The paths of every archive so far.
-    history: Mutex<Vec<String>>,
-}
-
-impl Machine {
-    fn paths(&self) -> Vec<String> {
-        self.archives.lock().values().flat_map(|archive| Rescue::read_archive(&archive[..]).unwrap().paths()).collect()
-    }
-}
-
-impl Archives for Machine {
-    fn save(&self, _: Origin, rescue: Arc<Rescue>) -> BoxFuture<'static, std::io::Result<String>> {
-        self.history.lock().extend(rescue.paths());
-        let (name, mut archive) = (format!("{}-{}", rescue.name(), rescue.may_return()), Vec::new());
-        rescue.write_archive(&mut archive).unwrap();
-        self.archives.lock().insert(name.clone(), archive);
-        Box::pin(ready(Ok(name)))
-    }
-
-    fn claim(&self, _: Origin) -> BoxFuture<'static, Vec<(String, Rescue)>> {
-        let all = self.archives.lock().clone().into_iter().map(|(name, archive)| (name, Rescue::read_archive(&archive[..]).unwrap()));
-        Box::pin(ready(all.filter(|(_, rescue)| rescue.may_return()).collect()))
-    }
-
-    fn remove(&self, name: String) -> BoxFuture<'static, ()> {
-        self.archives.lock().remove(&name);
-        Box::pin(ready(()))
-    }
-}
 
 async fn find(vfs: &Vfs, path: &str) -> Result<Option<NodeId>, Error> {
     let mut node = ROOT;
@@ -233,7 +196,7 @@ impl Round<'_> {
                     return Err(("Unrepeated", format!("{path} has lost the second writer's change")));
                 }
             } else if found == Some(data) {
-                returned += usize::from(machine.history.lock().contains(&path));
+                returned += usize::from(machine.history(0).contains(&path));
             } else if !archived.contains(&path) || fault == Fault::PowerCut {
                 return Err((
                     "Kept",

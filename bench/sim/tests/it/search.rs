@@ -86,6 +86,39 @@ fn a_mount_that_learns_of_no_sync_keeps_its_closed_and_renamed_files() {
     }
 }
 
+/// The first step gives the mount its directory and its ids. A `;` ends a line of `steps`.
+fn plan_with_archives(steps: &str) -> Plan {
+    let settings = "settings seed=1 hosts=3 disks=1 k=2 m=1 segment_kib=1024 segments=64 checkpoint_kib=256 day=5 commits=1 archives=1";
+    format!("{settings}\nmove-in count=1 kib=70 seed=1\nsync\n{}", steps.replace(';', "\n")).parse().unwrap()
+}
+
+const EVICTION: &str = "isolate seconds=30; move-in count=3 kib=70 seed=2; meddle mount=1";
+/// The first file's name is committed, and the second mount overwrites that file.
+const SECOND_WRITER: &str = "move-in count=3 kib=70 early=1 seed=2; isolate seconds=30; meddle mount=1 how=1";
+
+#[test]
+fn closed_new_files_outlive_an_eviction_a_failover_a_blackout_and_a_second_writer() {
+    for (steps, returned, archived) in [
+        (EVICTION, 3, 0),
+        ("isolate seconds=30; move-in count=3 kib=70 seed=2; power-cut host=4 seconds=1 pause=2000", 3, 0),
+        ("move-in count=3 kib=300 seed=2; blackout seconds=1", 0, 0),
+        (SECOND_WRITER, 0, 2),
+    ] {
+        let coverage = pass(&plan_with_archives(steps)).coverage;
+        let count = |what: &str| coverage.count(Kind::Event, &format!("closed new files {what}"));
+        assert_eq!((count("that have returned"), count("found in an archive")), (returned, archived), "{steps}");
+        assert!(count("judged") >= 2, "{steps}");
+    }
+}
+
+#[test]
+fn a_closed_file_that_vanishes_and_a_repeated_overwrite_are_caught() {
+    for (bug, steps, evidence) in [(Bug::NoArchive, EVICTION, "has vanished"), (Bug::UncheckedReturn, SECOND_WRITER, "m/i0/2-0")] {
+        let failure = on_deep_stack(|| run(&plan_with_archives(steps), Some(bug), false)).unwrap_err();
+        assert!(failure.promise == "Kept" && failure.why.contains(evidence), "{failure}");
+    }
+}
+
 #[test]
 fn compressed_shards_survive_rot_and_power_cuts() {
     for layout in ["hosts=1 disks=3", "hosts=3 disks=1"] {

@@ -116,7 +116,10 @@ impl Commits {
             let cut = first_cut(&steps[..len], &inodes);
             let remaining_uids = &uids[uids.len() - steps.len()..];
             let rest = steps.split_off(cut.map_or(len, |(index, _)| index + 1));
-            steps = self.submit_batch(s, steps, remaining_uids, &mut numbers, &inodes, &mut snapshots, &mut shared).await.inspect_err(end_session)?;
+            steps = self
+                .submit_batch(s, steps, remaining_uids, &mut numbers, &inodes, &mut snapshots, &mut shared)
+                .await
+                .inspect_err(end_session)?;
             if let Some((_, file)) = cut.filter(|_| steps.is_empty()) {
                 let is_published = Box::pin(self.publish_rest(s, file, snapshots.remove(&file.ino))).await;
                 if !is_published {

@@ -279,7 +279,10 @@ impl Returns {
         // The acknowledged commands of an unfinished batch have committed these.
         let is_committed = |inode: &&&Arc<Inode>| {
             let st = inode.state.lock();
-            !replay.inodes.contains_key(&inode.ino) && !replay.updated.contains(&inode.ino) && !st.has_dirty_data() && !st.data.has_dropped_data()
+            !replay.inodes.contains_key(&inode.ino)
+                && !replay.updated.contains(&inode.ino)
+                && !st.has_dirty_data()
+                && !st.data.has_dropped_data()
         };
         let committed = BTreeSet::from_iter(changed.iter().filter(is_committed).map(|inode| inode.ino));
         let mut items =
@@ -304,7 +307,10 @@ impl Returns {
         let rescued = BTreeSet::from_iter(items.iter().filter(|item| item.obstacle.is_none()).map(|item| item.ino));
         let is_covered = |inode: &&Arc<Inode>| {
             let is_gone = replay.is_new(inode.ino) && !places.of.contains_key(&inode.ino) && inode.state.lock().opens == 0;
-            rescued.contains(&inode.ino) || committed.contains(&inode.ino) || is_gone || inode.kind == Kind::Dir && !replay.inodes.contains_key(&inode.ino)
+            rescued.contains(&inode.ino)
+                || committed.contains(&inode.ino)
+                || is_gone
+                || inode.kind == Kind::Dir && !replay.inodes.contains_key(&inode.ino)
         };
         let is_everything = replay.spoilt.is_empty() && changed.iter().all(is_covered);
 

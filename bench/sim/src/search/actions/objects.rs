@@ -114,12 +114,16 @@ impl<'a> Client<'a> {
             // The former contents may stay as a null version that the reference state does not track.
             run.model.borrow_mut().unreferenced += unversioned_bytes;
         }
+        // A DELETE that finds no file changes nothing, so the file can still return from an archive.
+        let may_return = run.settings.is("archives")
+            && created.is_none()
+            && run.with(|model, doubts| model.tree(place).names[key].changes.iter().any(|change| change.is_lost(&doubts.lost)));
         {
             let model = &mut *run.model.borrow_mut();
             let (now, bucket) = (model.tick(), model.bucket(place));
             bucket.has_new_writes |= result.is_ok() && created.is_some();
             let change = bucket.tree.names.get_mut(key).and_then(|name| name.changes.last_mut()).expect("the key is claimed");
-            (change.outcome, change.answered) = (if result.is_ok() { Outcome::Done } else { Outcome::Unsure }, now);
+            (change.outcome, change.answered) = (if result.is_ok() && !may_return { Outcome::Done } else { Outcome::Unsure }, now);
 
             let id = result.as_ref().ok().map(|id| id.as_deref().unwrap_or("null"));
             let tree = &mut bucket.tree;

@@ -62,7 +62,9 @@ pub async fn restore(run: &Run, step: &Values) -> Result<(), Broken> {
     run.with(|model, doubts| {
         let (now, mut ids) = (model.tick(), model.last_file);
         let bucket = model.bucket(place);
-        bucket.tree.restore(&from, prefix, is_sure, now, doubts, &mut ids);
+        // A file can return to a directory in which the restore has found nothing to change.
+        let is_final = is_sure && !(run.settings.is("archives") && bucket.tree.has_lost_changes(&doubts.lost));
+        bucket.tree.restore(&from, prefix, is_final, now, doubts, &mut ids);
         bucket.tree.versions.values_mut().for_each(|version| _ = version.superseded_ns.get_or_insert(now_ns));
         (model.last_file, model.freezes) = (ids, model.freezes + 1);
     });

@@ -41,6 +41,7 @@ impl Plan {
             ("node_parity", u64::from(hosts > 1) * node_parity(seed)),
             ("closing_mounts", closing_mounts(seed)),
             ("previous_level", u64::from(hosts > 1) * previous_level(seed)),
+            ("archives", u64::from(hosts > 1 && Rng::new(seed ^ 0xa2c41).coin())),
         ]);
 
         let mut generator = Generator { rng, focus: [0; 3], is_small: true };
@@ -57,6 +58,10 @@ impl Plan {
         }
         if hosts > 1 {
             generator.add_lingering(&mut steps);
+        }
+        if settings.is("archives") {
+            steps.extend(generator.around_move(&["isolate"], 10));
+            steps.push(generator.named("check"));
         }
         Plan { settings, steps }
     }

@@ -38,7 +38,8 @@ pub struct Change<T> {
     pub closed: Option<Ticket>,
     /// The call of a rename that made its file replace another. That rename does not survive without it.
     pub renamed: Option<Ticket>,
-    /// Its author has synced it, which may pass earlier changes of other files. So may what frees space after a refusal.
+    /// Its author has synced it, which may pass earlier changes of other files. So may what frees space after a refusal,
+    /// and a file that returns from an archive.
     pub has_passed: bool,
     /// It is a write that may begin within the file.
     pub is_overwrite: bool,
@@ -68,6 +69,11 @@ impl<T> Change<T> {
         self.outcome == Outcome::Done
             && !self.may_be_dropped
             && (self.cover.is_some() || self.author.is_none_or(|author| !lost.contains(&author)))
+    }
+
+    /// Whether its session has ended before anything promised to keep it.
+    pub fn is_lost(&self, lost: &Lost) -> bool {
+        self.cover.is_none() && self.author.is_some_and(|author| lost.contains(&author))
     }
 
     /// The property that its absence breaks.
@@ -150,9 +156,18 @@ pub struct File {
     pub changes: Vec<Change<Edit>>,
     /// When a call on it last reported an error.
     pub failed: Ticket,
+    /// The session that has created and closed it on a mount with archives, and the number of its changes at that close.
+    pub closed_new: Option<(Author, usize)>,
 }
 
 impl File {
+    /// The session whose mount can still send whatever of it is not committed.
+    pub fn keeper(&self) -> Option<Author> {
+        let (author, count) = self.closed_new?;
+        let is_own = |change: &Change<Edit>| change.author == Some(author) && change.outcome == Outcome::Done;
+        (self.changes.len() == count && self.changes.iter().all(is_own)).then_some(author)
+    }
+
     /// The least and the greatest size.
     pub fn sizes(&self, lost: &Lost) -> (usize, usize) {
         self.changes.iter().fold((self.base.len(), self.base.len()), |(least, most), change| {

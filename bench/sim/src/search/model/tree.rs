@@ -52,7 +52,7 @@ impl Tree {
         Tree { is_unknown: true, ..Tree::default() }
     }
 
-    fn is_due(&self, path: &str, doubts: &Doubts) -> bool {
+    pub fn is_due(&self, path: &str, doubts: &Doubts) -> bool {
         let is_old = |age: u64| self.names.get(path).is_some_and(|name| name.since_ns + age <= doubts.now_ns);
         path.starts_with(EXPIRING) && self.expiry_ns.is_some_and(is_old)
     }
@@ -160,6 +160,11 @@ impl Tree {
         }
         // A hard link that crosses the prefix may now be two files.
         self.is_unknown |= prefix != "m/" && self.has_links();
+    }
+
+    pub fn has_lost_changes(&self, lost: &Lost) -> bool {
+        self.names.values().flat_map(|name| &name.changes).any(|change| change.is_lost(lost))
+            || self.files.values().flat_map(|file| &file.changes).any(|change| change.is_lost(lost))
     }
 
     fn has_links(&self) -> bool {

@@ -165,7 +165,9 @@ async fn audit_bucket(run: &Run, access: &Access, place: Place) -> Result<(), Br
         audit_replica(run, place, false).await?;
     } else {
         let found = if bucket.is_flat { read_flat(run, place).await } else { read_mounted(run, access, &name, None).await };
-        judge(run, &mut bucket.tree, &found?)?;
+        let found = found?;
+        super::closed::check(run, &bucket.tree, &found)?;
+        judge(run, &mut bucket.tree, &found)?;
         run.model.borrow_mut().buckets.insert(place, bucket);
     }
     audit_history(run, access, place).await

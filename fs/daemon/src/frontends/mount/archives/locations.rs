@@ -100,7 +100,8 @@ fn medium_of(path: &Path, table: &[MountLine]) -> Medium {
             reached.push(part);
 
             // Below a network filesystem, a mount point still shows in the table.
-            let medium_at = |at: &Path| table.iter().rfind(|line| line.at == at).map_or(Medium::Local, |line| medium_of_type(&line.fs_type));
+            let medium_at =
+                |at: &Path| table.iter().rfind(|line| line.at == at).map_or(Medium::Local, |line| medium_of_type(&line.fs_type));
             if medium_at(&reached) != Medium::Local {
                 return reached.join(parts.as_path()).ancestors().map(medium_at).max().unwrap_or(Medium::Network);
             }
