@@ -2,6 +2,7 @@
 
 mod access_keys;
 mod buckets;
+mod callers;
 mod cluster;
 mod damage;
 mod data;

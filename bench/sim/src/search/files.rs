@@ -138,6 +138,8 @@ impl<'a> User<'a> {
     /// Awaits a call. A program whose mount has died hears nothing. The power may go at each call and each reply.
     pub async fn call<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         self.mount.access.power.step();
+        // Each process has a user of its own, so events and versions get callers.
+        let call = Box::pin(holdfast_fs_vfs::acting_as(self.mount.number as u32, call));
         let result = call.await.and_then(|reply| self.run.planted.check_call(self.mount.number).map(|()| reply));
         self.mount.access.power.step();
         if self.mount.access.power.is_off() { std::future::pending().await } else { result }

@@ -1,6 +1,7 @@
 //! Sessions against each other, over the in-memory log.
 
 mod buckets;
+mod callers;
 mod catch_up;
 mod chains;
 mod coherence;
