@@ -197,6 +197,27 @@ def test_each_form_does_what_its_command_does(a, page, work):
     assert made[:4] == ("1+0", {"bytes": 3 << 29, "files": None}, ["-it's $HOME `id`"], [{"every_s": 604800, "keep_s": 4 * 604800}])
 
 
+def test_the_list_of_keys_shows_their_end_and_their_last_use(a, page):
+    def row(name):
+        return page.evaluate(f"[...document.querySelectorAll('tbody tr')].find(row => row.textContent.includes('{name}')).innerText")
+
+    used = create_key(a, "in-use")
+    create_key(a, "<b>paused</b>", "--disable", "--expires", "2031-06-15")
+    client(a, used).list_buckets()
+    wait_for("the use", lambda: any("last_used_ns" in key for key in ask(a, "key", "list") if key["name"] == "in-use"))
+    page.visit(link(a))
+    page.go("keys")
+    assert "Never" in row("in-use") and "\u2013" not in row("in-use") and "disabled" not in row("in-use")
+    assert all(text in row("paused") for text in ["<b>paused</b>", "2031", "disabled", "\u2013"])
+
+    page.click("Create key")
+    page.fill(name="for-a-week", reach="all", expires="7")
+    assert "--expires 7d" in page.text("dialog .copyable pre")
+    assert not page.submit("Create")
+    [key] = [key for key in ask(a, "key", "list") if key["name"] == "for-a-week"]
+    assert round((key["expires_ns"] - key["created_ns"]) / 3600e9) == 7 * 24
+
+
 def test_bad_values_are_refused_and_no_schedule_deletes_snapshots(a, page):
     cli(a, "bucket", "create", "strict")
     cli(a, "snapshot", "schedule", "strict", "--every", "1d", "--keep", "30d")

@@ -11,7 +11,7 @@ from cluster import wait_for
 from support.backends import BACKENDS, running
 from support.loopback import Site
 from support.s3.access import (
-    assume_role, client, command, create_key, gateway, http, identity, key_command, outcome, policy_key, post_form, settled,
+    assume_role, client, command, create_key, gateway, http, identity, key_command, listed_keys, outcome, policy_key, post_form, settled,
 )
 from support.s3.calls import FAR
 from support.s3.operations import IMPLEMENTED, allowed_operations
@@ -85,7 +85,7 @@ def test_a_key_keeps_its_id_and_secret_and_bad_ones_change_nothing(shared):
         assert outcome(client(shared, key, signature_version=version).head_bucket, Bucket="home") == "ok"
     namesake = create_key(shared, key[0])
     assert namesake[0] not in key_command(shared, "delete", key[0], "--dry-run").stdout
-    before, file = key_command(shared, "list").stdout, Path(shared.work, "bad.json")
+    before, file = listed_keys(shared), Path(shared.work, "bad.json")
     for other, flags, message in [((key[0], "another secret"), [], "exists"), (key, ["--read-only"], "exists"), (shared.keys, [], "root"),
                                   (key[::-1], [], "access key id"), (("new", "short"), [], "too short")]:
         refused = imported(shared, other, *flags)
@@ -95,7 +95,7 @@ def test_a_key_keeps_its_id_and_secret_and_bad_ones_change_nothing(shared):
                           (json.dumps({"Statement": allow("*", "*", "home")}), "Principal")]:
         file.write_text(text)
         assert message in key_command(shared, "create", "--policy", file, check=False).stderr
-    assert key_command(shared, "list").stdout == before and key[1] not in shared.output
+    assert listed_keys(shared) == before and key[1] not in shared.output
 
 
 def test_an_identity_policy_governs_every_operation(shared):

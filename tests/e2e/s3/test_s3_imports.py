@@ -55,8 +55,7 @@ def test_a_key_from_json_keeps_its_limits(shared):
         policy.write_text(identity(("Allow PutObject GetObject", "home/a/*")))
         key_command(shared, "create", "--import", file, *flags)
         key_command(shared, "delete", "moved")
-    for fields, message in [({"expiration": "2100-01-01T00:00:00Z"}, "expires"), ({"sessionToken": "a"}, "temporary"),
-                            ({"accountStatus": "off"}, "disabled"), ({"policy": {}}, "--policy")]:
+    for fields, message in [({"expiration": "soon"}, "not a time"), ({"sessionToken": "a"}, "temporary"), ({"policy": {}}, "--policy")]:
         file.write_text(json.dumps({"accessKey": "foreign", "secretKey": "secret-foreign"} | fields))
         assert message in key_command(shared, "create", "--import", file, check=False).stderr
     assert outcome(as_key(shared, "foreign").list_buckets) == UNKNOWN
@@ -124,9 +123,39 @@ def test_a_second_import_takes_away_what_minio_took(shared):
               "steady": [("Allow ListBucket", "home"), ("Allow PutObject GetObject", "site/* home/*")]}
     for flags, expected in [(["--dry-run"], ["ok"] * 4), ([], [UNKNOWN, NO, "ok", UNKNOWN])]:
         result = import_export(shared, users, access_keys, flags=flags, disabled=["leaver"])
-        assert result.stdout.splitlines()[:-1] == ["key leaver: delete it", "key of-leaver: delete it", "key demoted: replace its policy"]
+        assert result.stdout.splitlines()[:-1] == [
+            "key leaver: limit it, disabled", "key of-leaver: limit it, disabled", "key demoted: replace its policy"]
         assert "key removed is not in the export" in result.stderr
         assert [outcome(as_key(shared, name).put_object, Bucket="home", Key="a") for name in users | access_keys] == expected
+
+
+def test_an_import_keeps_the_end_of_a_key_and_never_prolongs_it(shared):
+    def run_import(expirations, **options):
+        access_keys = {name: {"parent": "temp", "expiration": time} for name, time in expirations.items()}
+        return import_export(shared, {"temp": [ALL]}, access_keys, **options)
+
+    def ends():
+        exported = json.loads(command(shared, "cluster", "export").stdout)["keys"]
+        return {key["access_key"]: (key.get("expires"), key.get("disabled")) for key in exported if key["name"] == "temp"}
+
+    expirations = {"future": "2100-01-01T02:00:00.5+02:00", "past": "2020-01-01T00:00:00Z", "endless": "1970-01-01T00:00:00Z"}
+    assert "key future: create it, expires 2100-01-01T00:00:00Z" in run_import(expirations).stdout
+    assert [outcome(as_key(shared, name).list_buckets) for name in expirations] == ["ok", UNKNOWN, "ok"]
+    assert run_import(expirations).stdout == "nothing to change\n"
+
+    key_command(shared, "set", "temp", "--disable")
+    result = run_import(expirations | {"future": "2099-01-01T00:00:00Z", "past": "2100-01-01T00:00:00Z"})
+    assert "key past ends earlier here" in result.stderr and "key temp ends earlier here" in result.stderr
+    assert ends() == {"future": ("2099-01-01T00:00:00Z", None), "past": ("2020-01-01T00:00:00Z", None), "endless": (None, None),
+                      "temp": (None, True)}
+    assert "key future: its expiry soon is not a time" in run_import({"future": "soon"}, check=False).stderr
+
+
+def test_a_disabled_key_with_a_foreign_policy_stays_behind_and_ends_here(shared):
+    import_export(shared, {"retired": [ALL]})
+    result = import_export(shared, {"retired": [("Allow Teleport", "*")]}, disabled=["retired"])
+    assert "key retired stays behind" in result.stderr and "key retired: delete it" in result.stdout
+    assert outcome(as_key(shared, "retired").list_buckets) == UNKNOWN
 
 
 def test_all_obstacles_are_listed_at_once(shared):

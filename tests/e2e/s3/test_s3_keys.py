@@ -16,7 +16,7 @@ from botocore.exceptions import ReadTimeoutError
 from cluster import HOLDFAST, run
 from signer import raw
 from support.releases.fixtures import migrated
-from support.s3.access import client, create_key, gateway, key_command, outcome, settled
+from support.s3.access import client, create_key, gateway, key_command, listed_keys, outcome, settled
 from support.s3.operations import IMPLEMENTED, READS, allowed_operations, contents
 from support.servers import etcd_servers
 
@@ -123,15 +123,16 @@ def test_the_commands_and_their_refusals(shared, tmp_path):
     saved = botocore.configloader.raw_config_parse(str(tmp_path / "saved"))["default"]
     key = saved["aws_access_key_id"], saved["aws_secret_access_key"]
     assert outcome(client(shared, key).head_bucket, Bucket="home") == "ok"
-    assert key_command(shared, "list").stdout.splitlines()[-1].split() == [key[0], "read-only", "-", "-", "027", "home", "twin"]
+    *columns, _last_use, name = key_command(shared, "list").stdout.splitlines()[-1].split()
+    assert (columns, name) == ([key[0], "read-only", "-", "-", "027", "home", "enabled", "never"], "twin")
     create_key(shared, "twin")
-    listed = key_command(shared, "list", "--json").stdout
+    before = listed_keys(shared)
     for args, message in [(["create", "--bucket", ""], "bucket"), (["create", "--bucket", "home/dir"], "bucket"),
                           (["create", "--umask", "8"], "octal"), (["create", "--uid", "alice"], "id -u"), (["create", "a\nb"], "one line"),
                           (["delete", "twin"], "2 keys"), (["delete", ""], "no key"), (["delete", shared.keys[0]], "root key")]:
         refused = key_command(shared, *args, check=False)
         assert refused.returncode and message in refused.stderr, args
-    assert key_command(shared, "list", "--json").stdout == listed and key[1] not in listed
+    assert listed_keys(shared) == before and key[1] not in key_command(shared, "list", "--json").stdout
     key_command(shared, "delete", key[0])
     key_command(shared, "delete", "twin")
     assert "twin" not in [entry["name"] for entry in json.loads(key_command(shared, "list", "--json").stdout)]

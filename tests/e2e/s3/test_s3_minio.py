@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from cluster import wait_for
-from support.s3.access import assume_role, client, gateway, http, identity, outcome
+from support.s3.access import assume_role, client, command, gateway, http, identity, outcome
 from support.s3.calls import set_rules
 from support.s3.minio_client import import_all, needs_mc, shell
 from support.servers.s3_servers import Minio
@@ -113,6 +113,30 @@ def test_clients_get_the_same_answers_after_the_move(work):
         assert {request: (before[request], after[request]) for request in before if before[request] != after[request]} == {}
         assert min(list(before.values()).count(code) for code in ["ok", "AccessDenied"]) > 100
         assert [quota["quota"]["bytes"] for quota in new.status()["quotas"]] == [1 << 30]
+
+
+@pytest.mark.full
+@needs_mc
+def test_a_key_keeps_its_expiry_and_stays_disabled(work):
+    with Minio(work) as old, gateway(work) as new:
+        old.keys = old.key, old.secret
+        old.client.create_bucket(Bucket="photos")
+        until = f"{datetime.datetime.now(datetime.UTC) + datetime.timedelta(days=9):%Y-%m-%dT%H:%M:%SZ}"
+        add = "mc admin user svcacct add old alice --access-key {0} --secret-key secret-{0}"
+        shell(work, "\n".join([
+            "mc admin user add old alice secret-alice; mc admin policy attach old readwrite --user alice",
+            f"{add.format('dated')} --expiry {until}", add.format("endless"), add.format("paused"),
+            "mc admin user svcacct disable old paused",
+        ]), old=old)
+        import_all(work, old, new)
+
+        exported = json.loads(command(new, "cluster", "export").stdout)["keys"]
+        assert {key["access_key"]: (key.get("expires"), key.get("disabled")) for key in exported} == {
+            "alice": (None, None), "dated": (until, None), "endless": (None, None), "paused": (None, True)}
+        for server in (old, new):
+            found = [outcome(client(server, (name, f"secret-{name}")).list_buckets) for name in ["dated", "endless", "paused"]]
+            assert found == ["ok", "ok", "InvalidAccessKeyId"]
+        assert import_all(work, old, new).stdout == "nothing to change\n"
 
 
 @pytest.mark.full

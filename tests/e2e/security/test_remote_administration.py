@@ -50,7 +50,7 @@ COMMANDS = [
     *((row, ONLY_FULL) for row in [
         "bucket clone web-data k8s-taken{n}", "bucket rename k8s-taken{n} web-taken{n}", "bucket rename web-taken{n} k8s-taken{n}",
         "bucket set k8s-data --code 2+1 --yes", "key create new{n} --bucket k8s-data",
-        "key set old{n} --read-only", "key delete old{n}",
+        "key create brief{n} --expires 1d", "key set old{n} --disable", "key set old{n} --read-only", "key delete old{n}",
         "token create all{n} --client", "token create all{n} --client --read-only", "token revoke {admin_token}",
         "cluster set --code 2+1", "cluster set --rebuild-after {n}h", "cluster set --repair-share {n}", "cluster voters 3",
         "cluster export --with-secrets", "cluster import {work}/settings.json", "cluster set --new-buckets tree --disks-encrypted",

@@ -37,6 +37,12 @@ def create_key(cluster, *flags):
     return key["access_key"], key["secret_key"]
 
 
+def listed_keys(cluster):
+    """`key list` without the last uses, which are stored in the background."""
+    keys = json.loads(key_command(cluster, "list", "--json").stdout)
+    return [{name: value for name, value in key.items() if name != "last_used_ns"} for key in keys]
+
+
 def client(cluster, key, verify=None, **config):
     """A client that does not retry. Without a key it is anonymous. A temporary key has its token as a third item."""
     if key is None:

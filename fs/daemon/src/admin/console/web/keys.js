@@ -6,13 +6,23 @@ import { button, copyable, empty, field, h, heading, icon, iconButton, input, no
 import { mayChange } from "./session.js";
 import { commandLine, dateOf, parsePlace, printable } from "./values.js";
 
-/** @typedef {{access_key: string, name: string, created_ns: number, read_only: boolean, buckets: ?string[], policy?: {document: string}}} Key */
+/** @typedef {{access_key: string, name: string, created_ns: number, read_only: boolean, buckets: ?string[], policy?: {document: string}} & Validity} Key */
+/** @typedef {{expires_ns?: number, disabled?: boolean, last_used_ns?: number}} Validity */
 
 const REACHES = [
   ["buckets", "Some buckets"],
   ["all", "All buckets"],
   ["policy", "What a policy allows"],
 ];
+const LIFETIMES = [
+  ["", "Never"],
+  ["1", "In a day"],
+  ["7", "In 7 days"],
+  ["30", "In 30 days"],
+  ["90", "In 90 days"],
+  ["365", "In 365 days"],
+];
+const HOURS = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "short" });
 const EXAMPLE = `{
   "Version": "2012-10-17",
   "Statement": [{
@@ -49,6 +59,7 @@ async function createKey() {
     ["minio", "MinIO"],
   ]);
   const readOnly = input("read-only", { type: "checkbox" });
+  const days = select("expires", LIFETIMES);
   const bucketFields = field("Buckets", buckets, "Separate several with commas. They need not exist yet.");
   const policyFields = h("div", { hidden: true }, field("Identity policy", policy), field("Written for", dialect));
   reach.onchange = () => {
@@ -63,20 +74,26 @@ async function createKey() {
       policy: reach.value === "policy" && "policy.json",
       dialect: reach.value === "policy" && dialect.value === "minio" && "minio",
       "read-only": readOnly.checked,
+      expires: days.value && `${days.value}d`,
     });
   const submit = async () => {
     const settings = { name: name.value.trim(), read_only: readOnly.checked, buckets: names() };
     if (settings.buckets?.length === 0) throw new Error("Name at least one bucket, or choose another kind of access");
     if (settings.buckets?.some((bucket) => parsePlace(bucket).prefix))
       throw new Error("Name whole buckets here. Access to one folder needs a policy");
-    if (reach.value !== "policy") return change("CreateKey", settings);
-    return (await change("ImportKey", { settings, policy: { document: policy.value, dialect: dialect.value } })).key;
+    const key = { settings, policy: reach.value === "policy" ? { document: policy.value, dialect: dialect.value } : null };
+    if (days.value) {
+      const expires_ns = (Date.now() + Number(days.value) * 86_400_000) * 1e6;
+      return (await change("ImportKeyWithValidity", { key, expires_ns })).key;
+    }
+    return key.policy ? (await change("ImportKey", key)).key : change("CreateKey", settings);
   };
   const body = [
     field("Name", name),
     field("Access to", reach),
     bucketFields,
     policyFields,
+    field("Expires", days),
     h("label", "check", readOnly, "Allow only reads and listings"),
     h(
       "p",
@@ -115,6 +132,13 @@ function accessOf({ name, buckets, policy, read_only }) {
   return h("span", "", reach, " ", read_only && h("span", "tag", "read-only"));
 }
 
+/** @param {Key} key */
+function expiryOf({ expires_ns, disabled }) {
+  const hasExpired = expires_ns !== undefined && expires_ns / 1e6 <= Date.now();
+  const state = disabled ? "disabled" : hasExpired && "expired";
+  return h("span", "", expires_ns === undefined ? "Never" : dateOf(Math.round(expires_ns / 1e6)), " ", state && h("span", "tag", state));
+}
+
 /** @param {HTMLElement} root */
 export async function keysPage(root) {
   root.append(heading("Keys", mayChange() && button("Create key", createKey, "primary", "plus")));
@@ -123,6 +147,8 @@ export async function keysPage(root) {
   const rows = keys.map((key) => [
     h("div", "name", icon("key"), h("div", "", h("bdi", "", printable(key.name)), h("small", "", h("code", "", key.access_key)))),
     accessOf(key),
+    expiryOf(key),
+    key.last_used_ns ? HOURS.format(Math.round(key.last_used_ns / 1e6)) : "–",
     dateOf(key.created_ns / 1e6),
     h("div", "tools", mayChange() && iconButton("trash", `Delete ${key.name || key.access_key}`, () => deleteKey(key))),
   ]);
@@ -131,5 +157,6 @@ export async function keysPage(root) {
     "No keys yet",
     "Give each person and program its own key. The root key is in the file `credentials` of the data directory.",
   );
-  root.append(h("div", "panel", rows.length ? table(["Name|grow", "Access|wraps", "Created|optional", ""], rows) : absence));
+  const head = ["Name|grow", "Access|wraps", "Expires|wraps", "Hour of last use|optional", "Created|optional", ""];
+  root.append(h("div", "panel", rows.length ? table(head, rows) : absence));
 }
