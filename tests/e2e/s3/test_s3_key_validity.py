@@ -1,15 +1,17 @@
 """Keys that expire or are disabled, and the hour of their last use."""
 import json
+import os
 import time
 from pathlib import Path
 
 import boto3
 import pytest
 
-from cluster import wait_for
+from cluster import HOLDFAST, run, wait_for
 from support.loopback import Site, address, cli
 from support.replicas import start
 from support.s3.access import assume_role, change, client, command, create_key, gateway, http, key_command, outcome, post_form, put
+from support.transcripts import replay
 
 ENDED = "InvalidAccessKeyId"
 HOUR_NS = 3600 * 10**9
@@ -65,6 +67,12 @@ def test_two_gateways_refuse_a_disabled_or_expired_key_however_it_signs(work):
         assert everywhere() == {"ok"}
         wait_for("the last use", lambda: "last_used_ns" in listed(b, key))
         cli(a, "meta", "check")
+
+
+def test_the_example_of_the_manual(shared):
+    env = {"PATH": f"{os.path.dirname(HOLDFAST)}:/usr/bin", "HOLDFAST_DATA": shared.data}
+    page, heading = "secure/keys-and-policies.md", "Expire or disable a key"
+    assert "disabled" in replay(page, heading, lambda _, line: run("sh", "-c", line, cwd=shared.work, env=env).stdout)
 
 
 def test_a_change_keeps_what_it_does_not_name(shared):
