@@ -7,6 +7,7 @@ import re
 import signal
 import subprocess
 import sys
+import tarfile
 import urllib.error
 import urllib.request
 from pathlib import Path
@@ -19,7 +20,7 @@ from cluster import HOLDFAST, REPO, run, suspend, wait_for
 from support.clocks import Clock
 from support.k8s_tools import tool
 from support.loopback import Site, address, cli
-from support.losses import Program
+from support.losses import Program, paused
 
 pytestmark = [pytest.mark.full, pytest.mark.root]
 WRITER = {"mount": {}, "access_mode": {"mode": 5}}
@@ -281,6 +282,25 @@ def test_a_volume_is_mounted_afresh_after_a_loss(driver):
     assert {(path / "file").read_text() for path in (root, read_only, driver.publish(volume, "later"))} == {"synced"}
     assert [bool(os.statvfs(path).f_flag & os.ST_RDONLY) for path in (root, read_only)] == [False, True]
     driver.unmount(volume)
+
+
+def test_the_archive_of_an_evicted_volume_is_in_the_state_directory_of_the_host(driver):
+    volume = driver.create("evicted")
+    root = driver.mount(volume)
+    pid = json.loads(run(HOLDFAST, "status", driver.path(volume), "--json").stdout)["pid"]
+    [session] = [each["session"] for each in json.loads(cli(driver.storage, "client", "list", "--json").stdout) if each["kind"] == "mount"]
+    with Program(root) as container:
+        container.do("Path('first').write_text('synced'); sync('first')")
+        container.do(f"Path('new').write_text('closed'); os.kill({pid}, {signal.SIGSTOP:d})")
+        with paused(pid):
+            cli(driver.storage, "admin", "evict", session.removeprefix("session."), "--now", "--yes")
+
+    def staying():
+        return [path for path in driver.work.glob("state/archives/*/*.tar") if path.suffixes == [".tar"]]
+
+    [archive] = wait_for("the archive", staying, 120)
+    with tarfile.open(archive) as tar:
+        assert tar.extractfile("files/new").read() == b"closed"
 
 
 def test_a_mount_survives_a_crash_and_takes_over_the_program_of_a_new_plugin(driver):

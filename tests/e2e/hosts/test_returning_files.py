@@ -1,6 +1,8 @@
 """The files that `mv` has closed on a remote mount arrive, or are in an archive that `status` names."""
+import contextlib
 import json
 import os
+import shutil
 import signal
 import stat
 import tarfile
@@ -8,9 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from cluster import HOLDFAST, run, wait_for
+from cluster import HOLDFAST, run, suspend, wait_for
+from support import mounting
+from support.loopback import Site, address
 from support.multihost import PATIENCE
 from support.tiers import full
+
+sandbox = mounting.sandbox
 
 PHOTOS = {f"{n}.jpg": bytes([n]) * 200_000 for n in range(8)}
 
@@ -135,3 +141,54 @@ def test_the_files_of_a_move_outlive_a_crash_of_the_only_server(lab):
     node.start()
     x.run(HOLDFAST, "admin", "sync", x.mnt)
     assert {name: Path(y.path(name)).read_bytes() == data for name, data in files.items()} == dict.fromkeys(files, True)
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("home", ["mnt", full("home")], ids=["on the cluster", "local"])
+def test_an_ordinary_users_archive_is_on_a_local_disk(sandbox, home):
+    work, spare = Path(sandbox.work), Path("/var/tmp/holdfast-archives-65534")
+    expected = spare if home == "mnt" else work / "home/.local/state/holdfast/archives"
+    earlier = set(expected.glob("*"))
+
+    def remove_archives():
+        for directory in set(expected.glob("*")) - earlier:
+            shutil.rmtree(directory)
+        with contextlib.suppress(OSError):
+            expected.rmdir()
+
+    with Site(work) as site:
+        site.callback(remove_archives)
+        node = site.node("a", "--init", "--osds", 1, "--lease", "6s").start()
+        token = site.token(node, "--client")
+        owner = site.mount("owner", "a", "home", token).start()
+        os.chown(owner.mnt, 65534, 65534)
+        owner.stop()
+
+        os.chown(token, 65534, 65534)
+        mounting.become_ordinary_user(sandbox)
+        sandbox.sh("mkdir mnt home")
+        # Without `nosyncfs`, each close on such a mount commits.
+        mount = site.process("x")
+        mount.command = lambda: [*sandbox.prefix, "env", "-i", f"PATH={os.environ['PATH']}", f"HOME={work / home}", sandbox.binary,
+                                 "mount", f"{address('a')}/home", work / "mnt", "--token-file", token, "-o", "nosyncfs"]
+        mount.start()
+
+        sandbox.sh("echo first > mnt/first; sync mnt/first")
+        suspend(node.process.pid)
+        sandbox.sh("echo closed > mnt/new")
+        mount.process.send_signal(signal.SIGINT)
+        wait_for("the stop", lambda: "stopping" in mount.output)
+        mount.process.send_signal(signal.SIGINT)
+        assert mount.process.wait(PATIENCE) == 1
+
+        [directory] = set(expected.glob("*")) - earlier
+        [archive] = directory.glob("*.waiting.tar")
+        assert (archive.stat().st_uid, stat.S_IMODE(archive.stat().st_mode)) == (65534, 0o600)
+
+        node.kill()
+        node.start()
+        sandbox.sh("fusermount3 -uz mnt", check=False)
+        mount.start(PATIENCE)
+        wait_for("the archive is gone", lambda: not any(directory.iterdir()), PATIENCE)
+        assert sandbox.sh("cat mnt/new").stdout == "closed\n"
+        mount.stop()

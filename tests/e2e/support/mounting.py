@@ -70,13 +70,18 @@ def sandbox(work):
         box.destroy()
 
 
-def start_as_ordinary_user(sandbox, *options):
+def become_ordinary_user(sandbox):
     # Machines without udev lack the usual mode of /dev/fuse, and the checkout may be closed to other users.
     device = os.stat("/dev/fuse").st_rdev
     sandbox.sh(f"mkdir dev; mount -t tmpfs none dev; mknod -m 666 dev/fuse c {os.major(device)} {os.minor(device)}")
     sandbox.sh('mount --bind dev/fuse /dev/fuse; touch holdfast; mount --bind "$HF" holdfast; chown 65534 .')
     sandbox.prefix += ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"]
-    sandbox.binary, sandbox.options = f"{sandbox.work}/holdfast", ["--mount", f"{sandbox.work}/a", *options]
+    sandbox.binary = f"{sandbox.work}/holdfast"
+
+
+def start_as_ordinary_user(sandbox, *options):
+    become_ordinary_user(sandbox)
+    sandbox.options = ["--mount", f"{sandbox.work}/a", *options]
     sandbox.dirs = [f"{sandbox.work}/da,ta"]
     sandbox.sh("mkdir a b da,ta")
     return sandbox.start().sh
