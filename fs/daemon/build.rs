@@ -38,6 +38,7 @@ fn main() -> std::io::Result<()> {
         config.field_attribute(format!(".{API}.{field}"), r#"#[serde(skip_serializing_if = "Option::is_none")]"#);
     }
     config.field_attribute(format!(".{API}.Key.disabled"), r#"#[serde(skip_serializing_if = "std::ops::Not::not")]"#);
+    config.field_attribute(format!(".{API}.Limits.live_only"), r#"#[serde(skip_serializing_if = "Option::is_none")]"#);
     for field in BULK_DATA {
         config.field_attribute(format!(".{API}.{field}"), "#[serde(skip)]");
     }

@@ -98,7 +98,14 @@ impl From<Value> for GetStatusReply {
 
 impl From<meta::Limits> for Limits {
     fn from(meta::Limits { bytes, files }: meta::Limits) -> Self {
-        Self { bytes, files }
+        Self { bytes, files, live_only: None }
+    }
+}
+
+impl Limits {
+    /// `None` without a limit.
+    pub(crate) fn of(limits: meta::Limits, basis: meta::QuotaBasis) -> Option<Self> {
+        limits.is_set().then(|| Self { live_only: (basis == meta::QuotaBasis::LiveOnly).then_some(true), ..limits.into() })
     }
 }
 

@@ -2,8 +2,10 @@
 //!
 //! Startup chooses the [`Mode`] once: a single process (`single`) or a member of a networked cluster (`member`).
 
+mod bucket_group;
 mod bucket_rules;
 pub(crate) mod buckets;
+mod busiest;
 pub mod call;
 mod classes;
 mod compression;

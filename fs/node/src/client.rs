@@ -11,8 +11,9 @@ use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::level::CurrentLevel;
 use holdfast_objstore_client::remote::{OsdLocation, RemoteCluster, Role};
 use holdfast_objstore_client::{Cluster, Config};
+use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::Code;
-use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, NodeId, OsdState};
+use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, NodeId, OsdState, TokenId};
 use holdfast_objstore_rpc::{self as rpc, Network, Target};
 use std::sync::Arc;
 use std::time::Duration;
@@ -161,6 +162,11 @@ impl Client {
     /// Waits until this node is removed or this client's token is revoked or expires, and returns the reason.
     pub async fn expelled(&self) -> String {
         self.link.expelled.until(|reason| *reason).await.into()
+    }
+
+    /// Waits until this client's token no longer lists the bucket.
+    pub async fn lost_bucket(&self, token: TokenId, bucket: BucketId) {
+        self.link.map.until(|map| (map.scope_of(token)?.lists(bucket) == Some(false)).then_some(())).await;
     }
 
     /// Stops following the cluster. Dropping the client does the same.

@@ -117,6 +117,7 @@ impl Call {
     pub fn protocol(&self) -> Protocol {
         match self {
             Call::Hardware => Protocol::V9,
+            Call::Manager(manager::Request::Change(manager::Change::SetTokenBuckets { .. })) => Protocol::V9,
             _ => Protocol::V8,
         }
     }

@@ -46,6 +46,7 @@ mod vfs;
 
 pub use acting::acting_as;
 pub use delegations::locks;
+pub use holdfast_meta_client::Consumer;
 pub use loss::{Cause, Loss};
 pub use losses::paths::LostPaths;
 pub use metrics::Metrics;

@@ -1,5 +1,6 @@
 //! Every metric of the crate. Counters only grow; tests assert their differences.
 
+use holdfast_objstore_base::load::LoadMeter;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::{Registry, Unit};
 
@@ -9,11 +10,13 @@ macro_rules! metrics {
         #[derive(Default)]
         pub struct Metrics {
             $($(#[doc = $doc])* pub $name: Counter,)*
+            pub buckets: LoadMeter<bytes::Bytes>,
         }
         impl Metrics {
             /// Registers every counter under its field's name.
             pub fn register(&self, registry: &mut Registry) {
                 $(metrics!(@reg registry, self, $name, concat!($($doc),*) $(, $unit)?);)*
+                self.buckets.register(registry.sub_registry_with_prefix("vfs"));
             }
         }
     };

@@ -56,6 +56,7 @@ pub(crate) struct Tables {
     pub resident: Resident,
     pub read_notes: read_notes::ReadNotes,
     pub traffic: traffic::Meter,
+    callers: traffic::Callers,
     pub budget: DirtyBudget,
     /// Another process has served this mount before.
     pub is_resumed: bool,
@@ -115,6 +116,7 @@ impl Tables {
             unheard: Mutex::default(),
             resident: Resident::default(),
             traffic: Default::default(),
+            callers: Default::default(),
             budget,
             is_resumed: start.earlier_processes > 0,
             current: Mutex::new(start.session),

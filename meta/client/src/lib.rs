@@ -4,6 +4,7 @@
 //! from every call, for ever.
 //! What it leaves out: POSIX (fs/vfs) and S3 (objstore/s3) rules about when to call what.
 
+mod busiest;
 mod delegation;
 pub mod dismissals;
 mod guess;
@@ -19,6 +20,7 @@ pub mod takeover;
 pub mod timed;
 mod traffic;
 
+pub use busiest::{Busiest, Consumer, Loads};
 pub use delegation::{
     ByteRanges, CREATOR_STAMP, Claim, Claimed, Delegations, DirPage, DirQuery, Glimpsed, NameChanges, PREFETCH_MAX, Prefetched,
     WaitingNames, Wanted,

@@ -27,7 +27,8 @@ use holdfast_objstore_proto::caller::Actors;
 use holdfast_objstore_proto::events::{Gap, Page, Rule, Start};
 use holdfast_objstore_proto::meta::{
     AccountId, Attr, Bucket, Command, DirEntry, Entry, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo, Owner,
-    Protection, QuotaOwner, QuotaTarget, QuotaView, Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
+    Protection, QuotaOwner, QuotaTarget, QuotaView, Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery,
+    VersionUsage, Xattrs,
 };
 use holdfast_objstore_proto::meta::{HistoryPage, TimeNs, UserQuery};
 use holdfast_objstore_proto::meta::{MapPage, MapQuery, MovedChunks};
@@ -182,6 +183,10 @@ pub trait SessionEvents: Send + Sync + 'static {
     /// The bytes of file data that the client has moved so far.
     fn traffic(&self) -> crate::Traffic {
         crate::Traffic::default()
+    }
+    /// The requests and bytes of the client's callers so far.
+    fn loads(&self) -> crate::Loads {
+        crate::Loads::new()
     }
     /// Whether writes that the client has accepted wait for space.
     fn awaits_space(&self) -> bool {
@@ -338,6 +343,10 @@ pub trait Meta: Send + Sync + 'static {
     /// The same for a mount that is about to add usage without a command.
     fn quota_window(&self, bucket: BucketId, target: QuotaTarget, owner: Owner) -> BoxFuture<'_, MetaResult<(QuotaView, QuotaWriters)>> {
         Box::pin(async move { Ok((self.quota(bucket, target, Some(owner)).await?, QuotaWriters::default())) })
+    }
+    /// How much of a tree's usage is old versions, and whether its quota counts them.
+    fn version_usage(&self, _bucket: BucketId) -> BoxFuture<'_, MetaResult<VersionUsage>> {
+        Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
     }
     /// A page of the bucket's event log. The caller counts as a listener.
     fn events(&self, _bucket: BucketId, _start: Start) -> BoxFuture<'_, MetaResult<Result<Page, Gap>>> {

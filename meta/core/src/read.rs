@@ -26,6 +26,7 @@ mod sizes;
 mod tree_versions;
 mod unreadable;
 mod uses;
+mod version_copy;
 mod versions;
 mod worn;
 mod writes;
@@ -65,6 +66,7 @@ pub use restore::plan_restore;
 pub use sizes::{shown_root, sizes};
 pub use unreadable::{LostRanges, Unreadable, unreadable};
 pub use uses::{StripeUse, next_stripe, stripe_uses};
+pub use version_copy::{CopiedVersion, check_copy_target, version_to_copy};
 pub(crate) use versions::Keys;
 pub use versions::{list_versions, protection, version};
 pub use worn::{

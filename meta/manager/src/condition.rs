@@ -156,6 +156,8 @@ conditions! {
     Warning VersionsNeverExpire(bucket: String) "the old versions in {bucket} never expire; `holdfast bucket set {bucket} --keep-versions 30d` limits them";
     Warning VersionRuleReplaced(bucket: String, days: u32)
         "an S3 lifecycle call has replaced the rule that kept the versions in {bucket} for {days} days; `holdfast bucket set {bucket} --keep-versions {days}d` sets it again";
+    Warning VersionsFillQuota(bucket: String, percent: u64)
+        "the quota of {bucket} is nearly full, and old versions take {percent} % of it, so deleting files frees nothing; `holdfast quota set {bucket} --live-only` leaves them out";
     Warning VersionsFillMetadata(bucket: String)
         "deleted files in {bucket} stay as versions, which need metadata too; remove files with `rm`, and then run `holdfast versions purge` on their path";
     Warning ReplicaFailing(bucket: String) "the replica {bucket} has stopped; `holdfast replica status {bucket}` says why";

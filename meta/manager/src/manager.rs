@@ -252,6 +252,11 @@ impl Manager {
             Change::ReleaseOsd(id) => self.release_osd(id).await,
             Change::SetMaintenance(id, duration) => self.set_maintenance(id, duration).await,
             Change::RebuildNode(id) => self.rebuild_node(id).await,
+            Change::SetTokenBuckets { token, remove, add } => {
+                self.store.confirm().await?;
+                let add = self.store.service.buckets_named(&add)?;
+                self.store.update(|map, _| tokens::set_buckets(map, token, &remove, add)).await
+            }
             Change::RemoveNode(id) => self.remove_node(id).await,
         }
     }

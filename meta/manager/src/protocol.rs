@@ -6,7 +6,7 @@ use holdfast_objstore_proto::disks::{DiskReport, Observation};
 use holdfast_objstore_proto::meta::MetaError;
 use holdfast_objstore_proto::sentences::TWIN;
 use holdfast_objstore_proto::shard::OsdSpace;
-use holdfast_objstore_proto::{Code, DeviceId, OsdId};
+use holdfast_objstore_proto::{BucketId, Code, DeviceId, OsdId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -151,6 +151,12 @@ pub enum Change {
     SetMaintenance(NodeId, Duration),
     /// Stops expecting a node back that is down.
     RebuildNode(NodeId),
+    /// Changes a token's list of buckets. The removals come first. Needs protocol version 9.
+    SetTokenBuckets {
+        token: TokenId,
+        remove: BTreeSet<BucketId>,
+        add: BTreeSet<String>,
+    },
 }
 
 /// How a node describes itself.

@@ -286,3 +286,25 @@ fn voters_spread_over_zones() {
     assert_eq!(choose("xxxxyz", true, &[1, 2, 3, 4, 5]), [1, 5, 6], "five voters would have a majority in x");
     assert_eq!(choose("xxxxxx", true, &[1, 2, 3, 4, 5]), [1, 2, 3, 4, 5]);
 }
+
+#[test]
+fn only_a_token_with_a_list_changes_its_buckets_and_it_keeps_at_least_one() {
+    use holdfast_objstore_proto::BucketId;
+    use holdfast_objstore_proto::scope::Scope;
+    use std::collections::{BTreeMap, BTreeSet};
+
+    let named = |ids: std::ops::Range<u32>| BTreeMap::from_iter(ids.map(|id| (BucketId(id), format!("b{id}"))));
+    let scope = |buckets| Scope { buckets, read_only: true };
+    let kinds = [tokens::scoped(scope(Some(named(1..3)))), tokens::scoped(scope(None)), TokenKind::Client];
+    let entries = kinds.map(|kind| tokens::scoped_entry(kind, String::new(), None, 0));
+    let map = ClusterMap { tokens: (1..).map(TokenId).zip(entries).collect(), next_token: 4, ..ClusterMap::empty(Code::new(1, 0)) };
+
+    let changed = |id: u64, remove: std::ops::Range<u32>, add: std::ops::Range<u32>| {
+        let mut map = map.clone();
+        tokens::set_buckets(&mut map, TokenId(id), &BTreeSet::from_iter(remove.map(BucketId)), named(add)).ok()?;
+        map.scope_of(TokenId(id)).map(|scope| Scope::clone(scope))
+    };
+    assert_eq!(changed(1, 1..2, 3..4), Some(scope(Some(named(2..4)))));
+    assert_eq!([changed(1, 1..3, 0..0), changed(1, 0..0, 3..66)], [None, None]);
+    assert_eq!([2, 3, 4].map(|id| changed(id, 0..0, 3..4)), [None, None, None]);
+}

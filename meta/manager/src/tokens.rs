@@ -2,9 +2,11 @@
 
 use crate::Condition;
 use crate::protocol::{Result, refused};
+use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::cluster::{ClusterMap, NodeState, Secret, Secrets, TokenEntry, TokenId, TokenKind};
 use holdfast_objstore_proto::csi::is_mount_token;
 use holdfast_objstore_proto::scope::Scope;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use subtle::ConstantTimeEq;
@@ -112,6 +114,44 @@ pub(crate) fn revoke(map: &mut ClusterMap, secrets: &mut Secrets, id: TokenId) -
     map.tokens.remove(&id);
     secrets.token_hashes.remove(&id);
     Ok(format!("token {} is revoked", id.0))
+}
+
+/// A failure may leave `map` changed.
+pub(crate) fn set_buckets(
+    map: &mut ClusterMap,
+    id: TokenId,
+    remove: &BTreeSet<BucketId>,
+    add: BTreeMap<BucketId, String>,
+) -> Result<String> {
+    let listed_before = map.tokens.values().map(listed_buckets).sum::<usize>();
+    let Some(token) = map.tokens.get_mut(&id) else { return refused(format!("there is no token {}", id.0)) };
+    if is_mount_token(token) {
+        return refused(format!("token {} belongs to a Kubernetes mount", id.0));
+    }
+
+    let scope = match &mut token.kind {
+        TokenKind::Scoped { scope, .. } | TokenKind::RootSquash { scope, .. } => Some(Arc::make_mut(scope)),
+        _ => None,
+    };
+    let Some(scope) = scope.filter(|scope| scope.buckets.is_some()) else {
+        return refused(format!("token {} is not a client token with a list of buckets", id.0));
+    };
+
+    let buckets = scope.buckets.get_or_insert_default();
+    buckets.retain(|bucket, _| !remove.contains(bucket));
+    buckets.extend(add);
+    if buckets.is_empty() {
+        return refused(format!("token {0} would have no bucket left; `holdfast token revoke {0}` ends it", id.0));
+    }
+    if let Err(why) = scope.validate() {
+        return refused(why);
+    }
+
+    let listed = map.tokens.values().map(listed_buckets).sum::<usize>();
+    if listed > listed_before.max(LISTED_BUCKETS_MAX + RESERVE) {
+        return refused(format!("all tokens together can name {} buckets; revoke one first", LISTED_BUCKETS_MAX + RESERVE));
+    }
+    Ok(format!("token {} is changed", id.0))
 }
 
 const UNKNOWN: &str = "the token is unknown to this cluster or was revoked";

@@ -26,6 +26,7 @@ mod flush;
 pub mod fuzzing;
 pub mod latency;
 pub mod level;
+pub mod load;
 pub mod metrics;
 pub mod origin;
 pub mod real;

@@ -8,7 +8,7 @@ use std::fmt;
 pub const SCOPE_BUCKETS_MAX: usize = 64;
 const BUCKET_NAME_BYTES_MAX: usize = 255;
 
-/// A token's scope never changes.
+/// An administrator can change a list of buckets. The rest of a scope never changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scope {
     /// `None` stands for every bucket that users can see. The id decides, so a new bucket with a former name is outside the scope.

@@ -192,6 +192,16 @@ impl Caller {
         }
     }
 
+    /// What an operator knows the caller by: the key's name or else its id, and the user who has signed in.
+    pub(crate) fn label(&self) -> Option<String> {
+        let AccessKey { id, name, .. } = &self.0.as_ref()?.record.key;
+        let key = if name.is_empty() { id } else { name };
+        Some(match self.signed_in() {
+            Some(SignedIn { user, .. }) if !user.is_empty() => format!("{key} ({user})"),
+            _ => key.clone(),
+        })
+    }
+
     /// Empty for an anonymous caller.
     pub(crate) fn secret_key(&self) -> &str {
         self.0.as_ref().map_or("", |key| key.temporary_secret.as_ref().unwrap_or(&key.record.secret))

@@ -85,6 +85,9 @@ impl SessionEvents for Events {
     fn traffic(&self) -> holdfast_meta_client::Traffic {
         holdfast_meta_client::Traffic { read: self.1.bytes_out.get(), written: self.1.bytes_in.get() }
     }
+    fn loads(&self) -> holdfast_meta_client::Loads {
+        self.1.callers.totals()
+    }
 }
 
 /// A request with full access and without headers, for [`Door::operations`].

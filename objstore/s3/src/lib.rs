@@ -30,6 +30,7 @@ mod http;
 mod info;
 mod ingest;
 mod lifecycle;
+mod load;
 mod lock;
 mod messages;
 mod metrics;

@@ -1,7 +1,10 @@
 //! Every metric of the S3 door.
 
 use crate::service::Timed;
+use holdfast_meta_client::Consumer;
 use holdfast_objstore_base::latency::{Latencies, Operation, Timer, counters};
+use holdfast_objstore_base::load::LoadMeter;
+use holdfast_objstore_proto::meta::Name;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -32,6 +35,8 @@ pub struct Metrics {
     pub connections: Gauge,
     /// Names a listing passed over because S3 cannot show them.
     pub hidden_names: Counter,
+    pub(crate) callers: LoadMeter<(Consumer, Name)>,
+    pub(crate) buckets: LoadMeter<Name>,
 }
 
 impl Metrics {
@@ -51,5 +56,6 @@ impl Metrics {
         r.register("stripes_written", "Stripes written for requests", self.stripes.clone());
         r.register("connections", "Open connections", self.connections.clone());
         r.register("hidden_names", "Names that listings skipped because they cannot be keys", self.hidden_names.clone());
+        self.buckets.register(r);
     }
 }

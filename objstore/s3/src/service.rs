@@ -31,6 +31,7 @@ macro_rules! operations {
                     refusals::check(stringify!($name), &request.method, &request.headers)?;
                     let algorithm = encryption::negotiate(Timed::$name, &access, &request.headers)?;
                     request.extensions.insert(access);
+                    crate::load::count_request(&self.0, &request.extensions);
                     let mut response: S3Response<$output> = $f(&self.0, request).await.map_err(|error| match concealing {
                         Some(access) => access.conceal(error),
                         None => error,

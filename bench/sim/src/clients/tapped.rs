@@ -14,7 +14,7 @@ use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::events::{Gap, Page, Rule, Start};
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, DirEntry, HistoryPage, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Owner, Protection, QuotaTarget,
-    QuotaView, Reply, StoredObject, Upload, UploadPart, UserQuery, VersionId, VersionPage, VersionQuery, Xattrs,
+    QuotaView, Reply, StoredObject, Upload, UploadPart, UserQuery, VersionId, VersionPage, VersionQuery, VersionUsage, Xattrs,
 };
 use holdfast_objstore_proto::meta::{MapPage, MapQuery, MovedChunks};
 use holdfast_objstore_proto::space::SpaceLease;
@@ -159,6 +159,7 @@ impl Meta for Tapped<dyn Meta> {
         fn sizes(query: holdfast_objstore_proto::meta::SizeQuery) -> BoxFuture<'_, MetaResult<holdfast_objstore_proto::meta::SizeStep>>;
         fn history(query: UserQuery) -> BoxFuture<'_, MetaResult<HistoryPage>>;
         fn events(bucket: BucketId, start: Start) -> BoxFuture<'_, MetaResult<Result<Page, Gap>>>;
+        fn version_usage(bucket: BucketId) -> BoxFuture<'_, MetaResult<VersionUsage>>;
         fn notification_rules(bucket: BucketId) -> BoxFuture<'_, MetaResult<Vec<Rule>>>;
         fn uploads(bucket: BucketId, prefix: Name, after: Option<(Name, UploadId)>, uploads_max: usize) -> BoxFuture<'_, MetaResult<Vec<Upload>>>;
         fn upload_parts(bucket: BucketId, upload: UploadId, after: u16, parts_max: usize) -> BoxFuture<'_, MetaResult<(Upload, Vec<UploadPart>)>>;

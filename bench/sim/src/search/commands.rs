@@ -67,7 +67,7 @@ changes! {
     EventChange: SetRules Keep Listen CreateWebhook SetWebhook DeleteWebhook Delivered Trim;
     HoldChange: Begin Seal Complete Release Purge GiveWay NameFile;
     ProtectionChange: EnableVersioning SuspendVersioning Lock Lifecycle;
-    QuotaChange: Set BeginCensus Count Counted SetOwners CountOwners Release NoteGatewayUser;
+    QuotaChange: Set BeginCensus Count Counted SetOwners CountOwners Release NoteGatewayUser SetBucket;
     RepackChange: Split List Unlist SetPaused;
     ReplicationChange: Pin Unpin Attach Demote Configure RequestRound RequestVerification ReleaseHeld Begin RollBack Receive Advance
         Confirm Verified Promote Follow;

@@ -2,6 +2,7 @@
 
 use super::Removal;
 use super::data_dir::{DataDir, Of, OfMount};
+use super::duration::{Period, period};
 use super::snapshot::{OfBucket, bucket, name};
 use clap::{Args, Subcommand};
 use holdfast_objstore_proto::Code;
@@ -10,19 +11,8 @@ use std::path::PathBuf;
 #[derive(Subcommand)]
 pub enum Fs {
     /// Create a bucket that can be mounted as well as served over S3
-    #[command(
-        after_help = "Examples:\n  holdfast bucket create scratch --code 2+1 --data ./data\n  holdfast bucket create logs --data ./data"
-    )]
-    Create {
-        /// Bucket name: 3 to 63 lower-case letters, digits, dots and hyphens
-        name: String,
-        /// Erasure code: K data and M parity shards [default: the cluster's code]
-        #[arg(long, value_name = "K+M")]
-        code: Option<Code>,
-        #[command(flatten)]
-        of: Of,
-    },
-    /// Change a bucket's erasure code, device class or retention of versions and events. Its data follows in the background
+    Create(CreateBucket),
+    /// Change a bucket's erasure code, device class, group or retention of versions and events. Its data follows in the background
     #[command(
         after_help = "Example:\n  holdfast bucket set home --code 4+2 --data ./data\n  holdfast bucket set hot --class ssd --data ./data\n  holdfast bucket set media --class hdd --fast-class ssd --data ./data"
     )]
@@ -30,7 +20,7 @@ pub enum Fs {
         /// Bucket name
         name: String,
         /// Erasure code: K data and M parity shards
-        #[arg(long, value_name = "K+M", required_unless_present_any = ["class", "fast_class", "keep_versions", "keep_events"])]
+        #[arg(long, value_name = "K+M", required_unless_present_any = ["class", "fast_class", "keep_versions", "keep_events", "group"])]
         code: Option<Code>,
         /// Keep the data on OSDs of this class
         #[arg(long, value_name = "CLASS", ignore_case = true, value_parser = ["hdd", "ssd", "nvme", "any"])]
@@ -44,6 +34,9 @@ pub enum Fs {
         /// Record the bucket's events and keep them for this long, or `off`
         #[arg(long, value_name = "DURATION", value_parser = super::events::retention)]
         keep_events: Option<super::duration::Period>,
+        /// Let this group write to the bucket's root directory, and own what is created there from now on
+        #[arg(long, value_name = "GROUP", value_parser = super::quota::group)]
+        group: Option<u32>,
         /// Do not ask for confirmation if the data would survive fewer failures, or may not fit
         #[arg(long)]
         yes: bool,
@@ -103,6 +96,40 @@ pub enum Fs {
         #[command(flatten)]
         of: Of,
     },
+}
+
+#[derive(Args)]
+#[command(
+    after_help = "Examples:\n  holdfast bucket create scratch --code 2+1 --data ./data\n  holdfast bucket create lab --group 2000 --quota 4T --keep-versions 7d \\\n    --snapshots 1h:24h,1d:30d --data ./data"
+)]
+pub struct CreateBucket {
+    /// Bucket name: 3 to 63 lower-case letters, digits, dots and hyphens
+    pub name: String,
+    /// Erasure code: K data and M parity shards [default: the cluster's code]
+    #[arg(long, value_name = "K+M")]
+    pub code: Option<Code>,
+    /// Let this group write, and own all new files. Give its id, or a name on this machine
+    #[arg(long, value_name = "GROUP", value_parser = super::quota::group)]
+    pub group: Option<u32>,
+    /// Limit the sum of the file sizes, such as 4T. Old versions and snapshots do not count
+    #[arg(long, value_name = "SIZE", value_parser = super::quota::bucket_bytes)]
+    pub quota: Option<u64>,
+    /// Keep deleted and overwritten files for this many days, such as 7d, or `forever`
+    #[arg(long, value_name = "DURATION", value_parser = super::versions::keeping)]
+    pub keep_versions: Option<super::versions::Keeping>,
+    /// Take snapshots at this interval and keep each for this long, such as 1h:24h. Repeat the flag or use commas for several
+    #[arg(long, value_name = "EVERY:KEEP", value_delimiter = ',', value_parser = schedule)]
+    pub snapshots: Vec<(Period, Period)>,
+    /// Do not ask on a terminal
+    #[arg(long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub of: Of,
+}
+
+fn schedule(text: &str) -> Result<(Period, Period), String> {
+    let (every, keep) = text.split_once(':').ok_or("give an interval and how long each snapshot is kept, such as 1h:24h or daily:30d")?;
+    Ok((period(every)?, period(keep)?))
 }
 
 #[derive(Args)]

@@ -9,6 +9,7 @@ use super::settings::node_address;
 use clap::Args;
 use holdfast_fs_daemon::admin::client::{Client, data_directory};
 use holdfast_objstore_base::real::RealDisk;
+use holdfast_objstore_base::text::shell_word;
 use holdfast_objstore_host::{layout, silent};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -156,6 +157,14 @@ impl std::fmt::Display for Target {
 }
 
 impl Of {
+    /// The flags as they were given, each after a space, for a command that the user is to run.
+    pub fn as_typed(&self) -> String {
+        let data = self.data.as_ref().map(|dir| format!(" --data {}", shell_word(dir)));
+        let cluster = self.remote.cluster.as_ref().map(|addresses| format!(" --cluster {}", shell_word(&addresses.text)));
+        let token = self.remote.token_file.as_ref().map(|file| format!(" --token-file {}", shell_word(file)));
+        [data, cluster, token].into_iter().flatten().collect()
+    }
+
     pub fn target(&self) -> anyhow::Result<Target> {
         self.remote.select(self.data.clone())
     }

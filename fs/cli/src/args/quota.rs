@@ -42,7 +42,7 @@ pub enum Quota {
     /// Set or change the limits of a bucket, directory tree, user or group. A limit that is not given stays as it is
     #[command(
         group = ArgGroup::new("limits").required(true).multiple(true),
-        override_usage = "holdfast quota set [--bytes <SIZE>] [--files <N>] [--json]\n           [--path <DIR> | --user <USER> | --group <GROUP> | --default-user]\n           --data <DIR> <BUCKET>",
+        override_usage = "holdfast quota set [--bytes <SIZE>] [--files <N>] [--json]\n           [--live-only | --with-versions]\n           [--path <DIR> | --user <USER> | --group <GROUP> | --default-user]\n           --data <DIR> <BUCKET>",
         after_help = "Examples:\n  holdfast quota set home --bytes 100G --files 500000 --data ./data\n  holdfast quota set home --path teams/ml --bytes 20G --data ./data\n  holdfast quota set home --user 1001 --bytes 500G --data ./data"
     )]
     Set {
@@ -54,6 +54,12 @@ pub enum Quota {
         /// The number of files and directories, such as 500000 or 500k. `none`, 0 and `unlimited` work as for --bytes
         #[arg(long, value_name = "N", value_parser = |text: &str| or_exempt(text, files), group = "limits")]
         files: Option<u64>,
+        /// Leave old versions out of a bucket's limits, so that they cannot lock writers out
+        #[arg(long, group = "limits", conflicts_with_all = ["subject", "with_versions"])]
+        live_only: bool,
+        /// Count old versions in a bucket's limits again
+        #[arg(long, group = "limits", conflicts_with = "subject")]
+        with_versions: bool,
     },
     /// List the quotas with their usage
     #[command(after_help = "Example:\n  holdfast quota list --data ./data")]
@@ -89,7 +95,7 @@ fn user(text: &str) -> Result<u32, String> {
     id(text, "user", |name| Ok(User::from_name(name)?.map(|user| user.uid.as_raw())))
 }
 
-fn group(text: &str) -> Result<u32, String> {
+pub(super) fn group(text: &str) -> Result<u32, String> {
     id(text, "group", |name| Ok(Group::from_name(name)?.map(|group| group.gid.as_raw())))
 }
 
@@ -119,6 +125,11 @@ pub(super) fn bytes(text: &str) -> Result<u64, String> {
         0 if text.contains(|c: char| ('1'..='9').contains(&c)) => Err("a limit is at least one byte".into()),
         size => Ok(size),
     }
+}
+
+/// Like `--bytes`, where 0 stands for no limit.
+pub(super) fn bucket_bytes(text: &str) -> Result<u64, String> {
+    bytes(text).map(|limit| if limit == UNLIMITED { 0 } else { limit })
 }
 
 /// The suffixes are decimal, because these are not bytes.

@@ -64,6 +64,25 @@ pub enum TokenCommand {
         #[arg(long)]
         json: bool,
     },
+    /// Change the buckets of a client token. It keeps its secret. Its mounts of a removed bucket end, and lose their unwritten data
+    #[command(
+        group = ArgGroup::new("change").required(true).multiple(true),
+        after_help = "Example:\n  holdfast token set workstations --add-bucket lab --data ./data"
+    )]
+    Set {
+        /// An id or a name from `list`
+        token: String,
+        /// Allow this bucket too. Repeat the flag or use commas for several
+        #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = bucket_name, group = "change")]
+        add_bucket: Vec<String>,
+        /// No longer allow this bucket
+        #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = bucket_name, group = "change")]
+        remove_bucket: Vec<String>,
+        #[command(flatten)]
+        removal: Removal,
+        #[command(flatten)]
+        of: Of,
+    },
     /// Revoke a token. Mounts that use it lose access and their unwritten data
     #[command(aliases = ["delete", "rm"], after_help = "Example:\n  holdfast token revoke laptop --data ./data")]
     Revoke {

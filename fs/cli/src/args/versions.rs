@@ -15,7 +15,7 @@ pub enum Versions {
     List(Subject),
     /// Bring back deleted files, and with --overwrite changed ones. It removes nothing
     #[command(
-        after_help = "Examples:\n  holdfast versions restore mnt/project --last\n  holdfast versions restore mnt/project --at 10m --dry-run"
+        after_help = "Examples:\n  holdfast versions restore mnt/project --last\n  holdfast versions restore mnt/project --at 10m --dry-run\n  holdfast versions restore mnt/notes.txt --to /tmp/notes.old"
     )]
     Restore(Restore),
     /// Remove the old versions at and below a path for good. Current files and locked versions stay
@@ -49,6 +49,9 @@ pub struct Restore {
     /// Also replace files that have changed since, and narrow directories that were made again with more rights. Present contents stay as versions
     #[arg(long)]
     pub overwrite: bool,
+    /// Write one file's version to this new file instead, to compare it first [default version: the newest old one]
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["overwrite", "all"])]
+    pub to: Option<PathBuf>,
     /// Only list what would be restored
     #[arg(long)]
     pub dry_run: bool,
@@ -56,7 +59,7 @@ pub struct Restore {
     pub subject: Subject,
 }
 
-fn version_id(text: &str) -> Result<VersionId, String> {
+pub fn version_id(text: &str) -> Result<VersionId, String> {
     match text.trim().trim_matches('"') {
         "null" => Ok(VersionId::Null),
         id => u64::from_str_radix(id, 16).map(VersionId::Sequence).map_err(|_| "a version id has 16 hex digits, or is null".into()),

@@ -1,5 +1,6 @@
 //! `holdfast fs …`: buckets that are filesystems, each with a code of its own.
 
+mod create;
 mod details;
 pub mod jobs;
 
@@ -14,16 +15,12 @@ use holdfast_objstore_proto::Code;
 
 pub async fn run(command: Fs) -> anyhow::Result<()> {
     match command {
-        Fs::Create { name, code, of } => {
-            let code = code.map(|c| c.to_string()).unwrap_or_default();
+        Fs::Create(args) => create::run(args).await,
+        Fs::Set { name, code, class, fast_class, keep_versions, keep_events, group, yes, of } => {
             let mut client = of.connect().await?;
-            client.call(api::CreateBucketRequest { name: name.clone(), code }).await?;
-            // The bucket exists now, so a failure to describe it is no error.
-            report_created(&name, find(&mut client, &name).await.ok());
-            Ok(())
-        }
-        Fs::Set { name, code, class, fast_class, keep_versions, keep_events, yes, of } => {
-            let mut client = of.connect().await?;
+            if let Some(gid) = group {
+                create::give_to_group(&mut client, &name, gid).await?;
+            }
             if let Some(keeping) = keep_versions {
                 super::versions::keep(&mut client, &name, keeping, yes).await?;
             }
@@ -86,11 +83,11 @@ pub async fn run(command: Fs) -> anyhow::Result<()> {
                 return print_json(&document);
             }
             bucket.warning.iter().chain(&bucket.class_warning).for_each(|warning| eprintln!("warning: {warning}"));
-            let (versions, fast_class) = (bucket.versions, bucket.fast_class.clone());
+            let (versions, quota, fast_class) = (bucket.versions, bucket.quota, bucket.fast_class.clone());
             let verb = if bucket.class_warning.is_some() { "are meant for" } else { "go to" };
             print!("{}", table(vec![bucket]));
             fast_class.iter().for_each(|class| println!("short writes {verb} OSDs of the class {class}"));
-            versions.iter().for_each(|kept| println!("{}", super::versions::describe_kept(&of.bucket, kept)));
+            versions.iter().for_each(|kept| println!("{}", super::versions::describe_kept(&of.bucket, kept, quota)));
             // A token with a prefix cannot read these.
             print!("{}", details::describe(&mut client, &of.bucket).await.unwrap_or_default());
             print!("{}", details::describe_rules(rules.unwrap_or_default()));
@@ -148,14 +145,6 @@ async fn set_code(client: &mut Client, name: String, code: Code, yes: bool) -> a
         eprintln!("warning: {warning}");
     }
     Ok(())
-}
-
-fn report_created(name: &str, bucket: Option<Bucket>) {
-    let Some(bucket) = bucket else { return println!("created the bucket {name}; holdfast bucket list shows its code") };
-    println!("created the bucket {name} with the code {}", bucket.code);
-    if let Some(warning) = bucket.warning {
-        eprintln!("warning: {warning}");
-    }
 }
 
 /// One line for each bucket.

@@ -9,6 +9,7 @@ use crate::output::human;
 use crate::prompt::Asking;
 use crate::table::{or_dash, print_json, printable, render};
 use anyhow::ensure;
+use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::api;
 use holdfast_fs_daemon::api::directory;
 use holdfast_objstore_proto::meta::UNLIMITED;
@@ -18,12 +19,12 @@ const POLL: Duration = Duration::from_millis(200);
 
 pub async fn run(command: Quota) -> anyhow::Result<()> {
     match command {
-        Quota::Set { place, bytes, files } => match place.owner() {
+        Quota::Set { place, bytes, files, live_only, with_versions } => match place.owner() {
             Some(owner) => owners::set(&place, owner, bytes, files).await,
             None => {
                 // A directory has no default to override.
                 let [bytes, files] = [bytes, files].map(|limit| limit.map(|limit| if limit == UNLIMITED { 0 } else { limit }));
-                set(&place, path_of(&place).await?, bytes, files).await
+                set(&place, path_of(&place).await?, bytes, files, (live_only || with_versions).then_some(live_only)).await
             }
         },
         Quota::Show { path, json } => show::run(&path, json),
@@ -35,7 +36,7 @@ pub async fn run(command: Quota) -> anyhow::Result<()> {
             let get = api::GetQuotaRequest { bucket: place.of.bucket.clone(), path: path.clone() };
             let quota = place.of.cluster.connect().await?.call(get).await?.quota;
             ensure!(quota.is_some(), "{} has no quota; see `holdfast quota list`", name_of(&place, &path));
-            set(&place, path, Some(0), Some(0)).await
+            set(&place, path, Some(0), Some(0), None).await
         }
         Quota::List { bucket, of, owners: true, json } => {
             let quotas = owners::list(&mut of.connect().await?, bucket).await?;
@@ -53,7 +54,7 @@ pub async fn run(command: Quota) -> anyhow::Result<()> {
             }
             print!("{}", table(&quotas));
             for quota in &quotas {
-                quota.versions.iter().for_each(|kept| println!("{}", super::versions::describe_kept(&quota.bucket, kept)));
+                quota.versions.iter().for_each(|kept| println!("{}", super::versions::describe_kept(&quota.bucket, kept, quota.quota)));
             }
 
             let owners = owners::list(&mut client, bucket).await?;
@@ -66,18 +67,21 @@ pub async fn run(command: Quota) -> anyhow::Result<()> {
 }
 
 /// Returns when the existing files are counted. The leader goes on counting if the command is interrupted.
-async fn set(place: &Place, path: Vec<u8>, bytes: Option<u64>, files: Option<u64>) -> anyhow::Result<()> {
+async fn set(place: &Place, path: Vec<u8>, bytes: Option<u64>, files: Option<u64>, live_only: Option<bool>) -> anyhow::Result<()> {
     let mut client = place.of.cluster.connect().await?;
-    let set = api::SetQuotaRequest { bucket: place.of.bucket.clone(), path: path.clone(), bytes, files };
+    let set = async |client: &mut Client| match live_only {
+        Some(live_only) => client.call(api::SetBucketQuotaRequest { bucket: place.of.bucket.clone(), bytes, files, live_only }).await,
+        None => client.call(api::SetQuotaRequest { bucket: place.of.bucket.clone(), path: path.clone(), bytes, files }).await,
+    };
     let get = api::GetQuotaRequest { bucket: place.of.bucket.clone(), path: path.clone() };
-    let (mut reply, mut polls) = (client.call(set.clone()).await?, 0);
+    let (mut reply, mut polls) = (set(&mut client).await?, 0);
     while reply.postponed || reply.quota.as_ref().is_some_and(|quota| quota.counting) {
         polls += 1;
         if polls == 5 {
             eprintln!("counting the existing files");
         }
         tokio::time::sleep(POLL).await;
-        reply = if reply.postponed { client.call(set.clone()).await? } else { client.call(get.clone()).await? };
+        reply = if reply.postponed { set(&mut client).await? } else { client.call(get.clone()).await? };
     }
     match (place.json, &reply.quota) {
         (true, quota) => print_json(quota)?,
@@ -107,13 +111,20 @@ fn name_of(place: &Place, path: &[u8]) -> String {
 
 /// Both limits in one cell.
 pub(super) fn limits(quota: Option<api::Limits>) -> String {
-    let both = |limits: api::Limits| [limits.bytes.map(human), limits.files.map(|files| format!("{files} files"))];
-    or_dash(quota.map(|limits| Vec::from_iter(both(limits).into_iter().flatten()).join(", ")))
+    let parts = |limits: api::Limits| {
+        [limits.bytes.map(human), limits.files.map(|files| format!("{files} files")), limits.live_only().then(|| "live only".to_string())]
+    };
+    or_dash(quota.map(|limits| Vec::from_iter(parts(limits).into_iter().flatten()).join(", ")))
 }
 
 fn table<'a>(quotas: impl IntoIterator<Item = &'a api::Quota>) -> String {
     let row = |q: &api::Quota| {
-        let (limits, note) = (q.quota.unwrap_or_default(), if q.counting { "(counting)" } else { "" });
+        let limits = q.quota.unwrap_or_default();
+        let note = match (q.counting, limits.live_only()) {
+            (true, _) => "(counting)",
+            (false, true) => "(live only)",
+            (false, false) => "",
+        };
         let (bytes_max, files_max) = (or_dash(limits.bytes.map(human)), or_dash(limits.files));
         vec![q.bucket.clone(), q.path.clone(), human(q.bytes), bytes_max, q.files.to_string(), files_max, note.into()]
     };

@@ -1,4 +1,4 @@
-//! `holdfast cluster token …`: creates, lists, revokes and inspects tokens.
+//! `holdfast cluster token …`: creates, lists, changes, revokes and inspects tokens.
 
 use crate::args::duration::in_words;
 use crate::args::token::{NewToken, Token, TokenCommand};
@@ -28,6 +28,9 @@ pub async fn run(command: TokenCommand) -> anyhow::Result<()> {
     match command {
         TokenCommand::Create { name, new, yes, of } => create(of.connect().await?, NewToken { name: name.or(new.name), ..new }, yes).await,
         TokenCommand::List { data, json } => list(data.connect().await?, json).await,
+        TokenCommand::Set { token, add_bucket, remove_bucket, removal, of } => {
+            set(of.connect().await?, &token, add_bucket, remove_bucket, removal).await
+        }
         TokenCommand::Revoke { token, removal, of } => revoke(of.connect().await?, &token, removal).await,
         TokenCommand::Inspect { file, json } => inspect(file.as_deref(), json),
     }
@@ -116,6 +119,37 @@ async fn list(mut client: Client, as_json: bool) -> anyhow::Result<()> {
         vec![token.id.to_string(), token.kind, expires, name, or_dash(token.scope.map(|scope| scope.summary))]
     });
     print!("{}", render(&["ID", "KIND", "EXPIRES", "NAME", "SCOPE"], rows));
+    Ok(())
+}
+
+async fn set(mut client: Client, wanted: &str, add: Vec<String>, remove: Vec<String>, removal: Removal) -> anyhow::Result<()> {
+    let tokens = client.call(api::ListTokensRequest {}).await?.tokens;
+    let id = find(&tokens, wanted.trim())?;
+
+    let losses = async || {
+        let token = tokens.iter().find(|token| token.id == id);
+        let token = token.with_context(|| format!("there is no token {id}; see `holdfast token list`"))?;
+        let listed = token.scope.as_ref().and_then(|scope| scope.buckets.as_ref());
+        let listed = listed.with_context(|| format!("token {id} is not a client token with a list of buckets"))?;
+        if let Some(absent) = remove.iter().find(|name| !listed.names.contains(name)) {
+            bail!("token {id} does not list the bucket {absent:?}");
+        }
+
+        let loss =
+            |name: &String| format!("removing {name} from the token {id} ends its mounts of {name}, which lose their unwritten data");
+        Ok(remove.iter().map(loss).collect())
+    };
+    if (removal.dry_run || !remove.is_empty()) && !removal.permits("change the token", losses).await? {
+        return Ok(());
+    }
+
+    let changed = client.call(api::SetTokenBucketsRequest { id, add, remove }).await?.message;
+    // The change is made, so a failure to describe it is no error.
+    let tokens = client.call(api::ListTokensRequest {}).await.unwrap_or_default().tokens;
+    match tokens.into_iter().find(|token| token.id == id).and_then(|token| token.scope?.buckets) {
+        Some(buckets) => println!("token {id} now allows {}", buckets.names.join(", ")),
+        None => println!("{changed}"),
+    }
     Ok(())
 }
 

@@ -1,5 +1,6 @@
 //! `holdfast top`: samples a process at intervals, and shows the differences.
 
+mod busiest;
 mod contended;
 mod frame;
 mod names;
@@ -43,8 +44,8 @@ async fn watch(mut process: Client, args: &Top, show: impl Fn(&Frame) -> std::io
         let next = Instant::now() + args.interval;
         // The leader measures for half a second. A remote mount, or a node without a leader, shows no clients.
         let clients = timeout_at(next + args.interval / 2, process.call(api::ListClientsRequest {})).await;
-        let clients = clients.ok().and_then(Result::ok).unwrap_or_default().clients;
-        let contended = if clients.is_empty() { Vec::new() } else { contended.rows(&mut process).await };
+        let clients = clients.ok().and_then(Result::ok).unwrap_or_default();
+        let contended = if clients.clients.is_empty() { Vec::new() } else { contended.rows(&mut process).await };
         sleep_until(next).await;
         let now = process.activity().await?;
         show(&Frame::new(&place, &before, &now, &clients, contended))?;

@@ -1,5 +1,6 @@
 //! `holdfast versions`, and `bucket set --keep-versions`. Each command goes through the history in pages, and prints as it goes.
 
+mod copy;
 mod restore;
 mod source;
 
@@ -26,15 +27,19 @@ const NOTES_MAX: usize = 100;
 pub async fn run(command: Versions) -> anyhow::Result<()> {
     match command {
         Versions::List(subject) => list(&mut Source::open_for_listing(&subject).await?, subject.json).await,
-        Versions::Restore(args) => restore::run(args).await,
+        Versions::Restore(args) => match args.to.clone() {
+            Some(to) => copy::run(&args, &to).await,
+            None => restore::run(args).await,
+        },
         Versions::Purge { yes, dry_run, subject } => purge(&mut source::connect(&subject).await?, yes, dry_run, subject.json).await,
     }
 }
 
 /// How long a bucket keeps old versions, and what they take.
-pub fn describe_kept(bucket: &str, kept: &api::KeptVersions) -> String {
+pub fn describe_kept(bucket: &str, kept: &api::KeptVersions, quota: Option<api::Limits>) -> String {
     let period = kept.days.map_or("until they are purged".into(), |days| format!("for {}", counted(days.into(), "day")));
-    let size = kept.bytes.map_or(String::new(), |bytes| format!("; they take {} of its usage", human(bytes)));
+    let place = if quota.is_some_and(|quota| quota.live_only()) { "outside its quota" } else { "of its usage" };
+    let size = kept.bytes.map_or(String::new(), |bytes| format!("; they take {} {place}", human(bytes)));
     format!("{bucket} keeps old versions {period}{size}{}", if kept.suspended { "; versioning is suspended" } else { "" })
 }
 

@@ -49,7 +49,7 @@ pub struct TokenHolder {
     /// A replica token that also reveals the S3 keys.
     pub copies_keys: bool,
     pub address: IpAddr,
-    /// At least as new as the check of the token. For a revocation, its scopes have the present names of their buckets.
+    /// At least as new as the check of the token. For a call that changes a token, its scopes have the present names of their buckets.
     pub map: Arc<ClusterMap>,
 }
 
@@ -107,6 +107,13 @@ impl TokenHolder {
             Need::Revoke(id) => match self.map.tokens.get(id).and_then(|token| token.scope()?.bucket_names()) {
                 Some(names) if self.check_buckets(&names).is_ok() => self.check_changes(),
                 _ => self.check(&Need::Full),
+            },
+            Need::ChangeToken(id, others) => match self.map.tokens.get(id).and_then(|token| token.scope()?.bucket_names()) {
+                Some(mut names) => {
+                    names.extend(others.iter().map(String::as_str));
+                    self.check_changes().and_then(|()| self.check_buckets(&names))
+                }
+                None => self.check(&Need::Full),
             },
             Need::ReadCluster => self.rights.prefix.as_deref().map_or(Ok(()), |prefix| Err(outside(prefix))),
             Need::Full => self.check_changes().and_then(|()| self.check(&Need::ReadCluster)),

@@ -57,11 +57,12 @@ async fn answer(control: &Arc<Cluster>, strangers: &audit::Strangers, request: H
 
     let (peer, address) = (peer.clone(), peer.address.ip().to_canonical());
     let needs_leader = !(WITHOUT_LEADER.contains(&path) && request.headers().contains_key(api::WITHOUT_LEADER));
-    let (token, is_revocation) = (bearer(&request), path == api::RevokeTokenRequest::PATH);
+    let token = bearer(&request);
+    let changes_token = [api::RevokeTokenRequest::PATH, api::SetTokenBucketsRequest::PATH].contains(&path);
 
     let holder = async {
         let (mut holder, warning) = identify(member, &token?, address, needs_leader).await?;
-        if is_revocation {
+        if changes_token {
             holder.map = Arc::new(member.map_with_present_names().await.map_err(|error| Status::unavailable(error.to_string()))?);
         }
         Ok::<_, Status>((holder, warning.and_then(|warning| HeaderValue::try_from(warning).ok())))

@@ -8,7 +8,7 @@ use super::{LocalNode, check_name, unmounted};
 use crate::api::{self, Error, Kind, Result};
 use bytes::Bytes;
 use holdfast_meta_client::MetaError;
-use holdfast_meta_core::{is_reencoding, read};
+use holdfast_meta_core::{is_reencoding, quota, read};
 use holdfast_meta_server::{BucketJob, Difference, DifferenceKind, ListedKeys, Service, policy_of_clone};
 use holdfast_objstore_proto::meta::{Bucket, Command, Shape, XATTR_BUCKET_POLICY};
 use holdfast_objstore_proto::{BucketId, Code};
@@ -46,6 +46,23 @@ async fn create(api::CreateBucketRequest { name, code }: api::CreateBucketReques
         other => format!("the bucket {name} could not be created: {other}"),
     };
     node.run(command).await.map(|()| api::Done {}).map_err(|error| Error::caused_by(&error, explain(&error)))
+}
+
+call!(api::CheckNewBucketRequest, Metadata, check_new, |r| Need::read(&r.name).reading());
+async fn check_new(r: api::CheckNewBucketRequest, service: &Service) -> Result<api::Done> {
+    check_name(&r.name)?;
+    if service.bucket(&name(&r.name)).is_ok() {
+        return Err(Kind::Exists.because(format!("the bucket {} already exists", r.name)));
+    }
+
+    if r.live_only_quota {
+        service
+            .check_quota_basis()
+            .map_err(|error| Error::caused_by(&error, format!("its quota cannot leave out old versions: {error}")))?;
+    }
+    let room = service.read(|kv| holdfast_meta_core::snapshot::check_new_schedules(kv, &r.scheduled_snapshots))?;
+    room.map_err(|error| explain(error, service, &r.name, &[]))?;
+    Ok(api::Done {})
 }
 
 /// The code of a new bucket. An empty text stands for the default.
@@ -260,6 +277,7 @@ pub(super) fn describe_all(meta: &holdfast_meta_server::Status, leader: Option<&
 /// Only the service of a leader knows the usage.
 fn describe(bucket: &Bucket, is_used: bool, leader: Option<&Service>) -> api::Bucket {
     let usage = leader.and_then(|service| service.usage(bucket.id));
+    let basis = || leader.and_then(|service| service.read(|kv| quota::version_usage(kv, bucket.id)).ok()).unwrap_or_default().basis;
     api::Bucket {
         name: text(&bucket.name),
         code: bucket.code.to_string(),
@@ -267,7 +285,7 @@ fn describe(bucket: &Bucket, is_used: bool, leader: Option<&Service>) -> api::Bu
         empty: !is_used,
         bytes: usage.map(|usage| usage.used.bytes),
         files: usage.map(|usage| usage.used.files),
-        quota: usage.filter(|usage| usage.limits.is_set()).map(|usage| usage.limits.into()),
+        quota: usage.filter(|usage| usage.limits.is_set()).and_then(|usage| api::Limits::of(usage.limits, basis())),
         marks: leader.map_or(Vec::new(), |service| super::bucket_rules::marks(service, bucket)),
         ..Default::default()
     }

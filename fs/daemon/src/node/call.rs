@@ -119,6 +119,8 @@ pub enum Need {
     MountBuckets(Vec<String>),
     /// Like `MountBuckets`, with the buckets of this client token.
     Revoke(TokenId),
+    /// Like `ChangeBuckets`, with the buckets of this client token and these others.
+    ChangeToken(TokenId, Vec<String>),
     /// A replica token that names this bucket.
     Replicate(String),
     /// Any replica token.

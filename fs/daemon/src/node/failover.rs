@@ -9,7 +9,7 @@ use holdfast_meta_client::MetaError;
 use holdfast_meta_core::read;
 use holdfast_meta_core::replication::{self, Role};
 use holdfast_meta_server::Service;
-use holdfast_objstore_proto::meta::{QuotaOwner, XATTR_BUCKET_POLICY};
+use holdfast_objstore_proto::meta::{LIVE_ONLY_PATH, QuotaOwner, XATTR_BUCKET_POLICY};
 use holdfast_objstore_s3::private_attributes;
 use serde::{Deserialize, Serialize};
 
@@ -85,11 +85,11 @@ async fn finish_promotion(r: FinishPromotion, service: &Service) -> Result<Vec<S
         Err(warning) => vec![warning],
     };
     for (path, limits) in settings.quotas.into_iter().filter(|(path, _)| QuotaOwner::from_path(path).is_none()) {
-        let shown = format!("/{}", text(&path));
+        let shown = if path == LIVE_ONLY_PATH { "/".to_string() } else { format!("/{}", text(&path)) };
         if present.iter().any(|quota| quota.path == shown) {
             continue;
         }
-        warnings.push(match service.set_quota(&bucket, path, limits.bytes.or(Some(0)), limits.files.or(Some(0))).await {
+        warnings.push(match service.adopt_quota(&bucket, path, limits).await {
             Ok(true) => format!("the source's quota of {shown} was missing, and is set now"),
             Ok(false) => format!("the quota of {shown} was not set: the bucket is still being counted"),
             Err(error) => format!("the quota of {shown} was not set: {error}"),

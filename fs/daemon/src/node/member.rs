@@ -10,6 +10,7 @@ pub(super) mod home;
 mod machine;
 mod osds;
 mod recovery;
+mod token_buckets;
 pub(crate) mod tokens;
 
 pub(crate) use candidate::Candidate;

@@ -3,9 +3,10 @@
 use super::buckets::name;
 use super::call::{Metadata, Need, call, quoted_path};
 use crate::api::{self, Result};
+use holdfast_fs_node::Condition;
 use holdfast_meta_client::MetaError;
 use holdfast_meta_server::{Quota, Service};
-use holdfast_objstore_proto::meta::Usage;
+use holdfast_objstore_proto::meta::{QuotaBasis, Usage};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -22,6 +23,19 @@ call!(api::SetQuotaRequest, Metadata, set, |r| {
 async fn set(api::SetQuotaRequest { bucket, path, bytes, files }: api::SetQuotaRequest, service: &Arc<Service>) -> Result<api::QuotaReply> {
     let is_set = service.set_quota(&name(&bucket), path.clone().into(), bytes, files).await.map_err(|e| explain(e, &bucket, &path))?;
     if is_set { get(api::GetQuotaRequest { bucket, path }, service).await } else { Ok(api::QuotaReply { quota: None, postponed: true }) }
+}
+
+call!(api::SetBucketQuotaRequest, Metadata, set_bucket, |r| {
+    let (bytes, files, basis) = (in_words(r.bytes), in_words(r.files), if r.live_only { "without" } else { "with" });
+    Need::change(&r.bucket).setting(format!("set the quota of {:?}: bytes {bytes}, files {files}, {basis} old versions", r.bucket))
+});
+async fn set_bucket(r: api::SetBucketQuotaRequest, service: &Service) -> Result<api::QuotaReply> {
+    let basis = if r.live_only { QuotaBasis::LiveOnly } else { QuotaBasis::WithVersions };
+    let is_set = service.set_bucket_quota(&name(&r.bucket), r.bytes, r.files, basis).await.map_err(|e| explain(e, &r.bucket, b""))?;
+    if !is_set {
+        return Ok(api::QuotaReply { quota: None, postponed: true });
+    }
+    get(api::GetQuotaRequest { bucket: r.bucket, path: Vec::new() }, service).await
 }
 
 call!(api::GetQuotaRequest, Metadata, get, |r| {
@@ -71,7 +85,7 @@ fn describe(quota: &Quota) -> api::Quota {
         path: quota.path.clone(),
         bytes: used.bytes,
         files: used.files,
-        quota: limits.is_set().then(|| limits.into()),
+        quota: api::Limits::of(limits, quota.versions.basis),
         counting: !quota.is_counted,
         versions: None,
     }
@@ -79,6 +93,19 @@ fn describe(quota: &Quota) -> api::Quota {
 
 pub(super) fn fullest(service: &Service) -> Vec<api::Quota> {
     service.quotas(None, SERIES_MAX).unwrap_or_default().iter().map(describe).collect()
+}
+
+/// The first quota that is over 90 % full, with old versions in at least a tenth of the same limit.
+pub(super) fn filled_by_versions(service: &Service) -> Option<Condition> {
+    service.quotas(None, SERIES_MAX).ok()?.iter().find_map(|quota| {
+        let (Usage { used, limits, .. }, versions) = (quota.usage, quota.versions.charged());
+        let percent = |limit: Option<u64>, used: u64, versions: u64| {
+            let share = |part: u64| Some(u128::from(part) * 100 / u128::from(limit?.max(1)));
+            share(versions).filter(|percent| *percent >= 10 && share(used) >= Some(90))
+        };
+        let percent = percent(limits.bytes, used.bytes, versions.bytes).or_else(|| percent(limits.files, used.files, versions.files))?;
+        Some(Condition::VersionsFillQuota(String::from_utf8_lossy(&quota.bucket).into(), u64::try_from(percent).unwrap_or(u64::MAX)))
+    })
 }
 
 /// The encoder does not escape label values, so the characters that could end one are written as in a URL.

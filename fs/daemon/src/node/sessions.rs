@@ -25,7 +25,7 @@ const EVICTION_WAIT: Duration = Duration::from_secs(2);
 call!(api::ListClientsRequest, Leader, clients, |_| Need::ReadCluster.reading());
 async fn clients(_: api::ListClientsRequest, node: &LocalNode) -> Result<api::ListClientsReply> {
     let clients = node.mode.leading()?.service.clients_with_rates().await;
-    Ok(api::ListClientsReply { clients: clients.iter().map(|client| describe(node, client)).collect() })
+    Ok(super::busiest::reply(&clients, clients.iter().map(|client| describe(node, client)).collect()))
 }
 
 call!(api::EvictClientRequest, Leader, evict, |r| Need::Full.setting(format!("evict session.{}", r.session)));

@@ -17,7 +17,7 @@ use holdfast_meta_core::{events, read, s3_settings};
 use holdfast_meta_server::Service;
 use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::events::{EventChange, Rule};
-use holdfast_objstore_proto::meta::{self, Bucket, Command, Limits, OWNER_QUOTAS_MAX, OwnerLimits, QuotaOwner, Shape};
+use holdfast_objstore_proto::meta::{self, Bucket, Command, Limits, OWNER_QUOTAS_MAX, OwnerLimits, QuotaBasis, QuotaOwner, Shape};
 use holdfast_objstore_s3::{BucketSettings, SettingChange};
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,6 +32,12 @@ fn describe(service: &Service, bucket: &Bucket) -> Result<BucketEntry> {
     let (attributes, protection) = service.read(|kv| Ok((read::xattrs(kv, bucket.root)?, read::protection(kv, bucket.id)?)))?;
     let quotas = service.quotas(Some(&bucket.name), usize::MAX)?;
 
+    let quota_entry = |q: holdfast_meta_server::Quota| QuotaEntry {
+        path: q.path,
+        bytes: q.usage.limits.bytes,
+        files: q.usage.limits.files,
+        live_only: q.versions.basis == QuotaBasis::LiveOnly,
+    };
     let owner_entry = |(owner, Limits { bytes, files }): (QuotaOwner, Limits)| OwnerQuotaEntry {
         kind: owner.kind().into(),
         id: owner.id(),
@@ -43,7 +49,7 @@ fn describe(service: &Service, bucket: &Bucket) -> Result<BucketEntry> {
         name: buckets::text(&bucket.name),
         shape: Some(shape_name(bucket.shape).into()),
         code: Some(bucket.code.to_string()),
-        quotas: quotas.into_iter().map(|q| QuotaEntry { path: q.path, bytes: q.usage.limits.bytes, files: q.usage.limits.files }).collect(),
+        quotas: quotas.into_iter().map(quota_entry).collect(),
         owner_quotas: service.owner_limits(&bucket.name)?.into_iter().map(owner_entry).collect(),
         schedules: schedules
             .iter()
@@ -129,6 +135,9 @@ fn plan(service: &Service, entry: &BucketEntry, code: Result<Code>, new_webhooks
     }
 
     entry.check(shape).map_err(|why| Kind::Invalid.because(why))?;
+    if entry.quotas.iter().any(|quota| quota.live_only) {
+        service.check_quota_basis()?;
+    }
     steps.extend(entry.quotas.iter().filter(|quota| !current.quotas.contains(quota)).cloned().map(Step::Quota));
     steps.extend(plan_owner_quotas(entry, &current)?);
     steps.extend(entry.schedules.iter().filter(|schedule| !current.schedules.contains(schedule)).cloned().map(Step::Schedule));
@@ -189,7 +198,14 @@ async fn apply(service: &Service, session: &Arc<dyn Meta>, bucket: &str, steps: 
             }
             Step::Quota(quota) => {
                 create_directories(&**session, &ids, &service.bucket(&bucket)?, quota.names()).await?;
-                if !service.set_quota(&bucket, quota.names().join("/").into(), quota.bytes.or(Some(0)), quota.files.or(Some(0))).await? {
+                let (bytes, files) = (quota.bytes.or(Some(0)), quota.files.or(Some(0)));
+                let is_set = if quota.names().is_empty() && service.check_quota_basis().is_ok() {
+                    let basis = if quota.live_only { QuotaBasis::LiveOnly } else { QuotaBasis::WithVersions };
+                    service.set_bucket_quota(&bucket, bytes, files, basis).await?
+                } else {
+                    service.set_quota(&bucket, quota.names().join("/").into(), bytes, files).await?
+                };
+                if !is_set {
                     return Err(Kind::Unavailable.because("its files are still being counted; try again later"));
                 }
             }

@@ -203,6 +203,9 @@ pub(super) fn add_status(status: &mut Status, service: &Service) {
     status.verdict.add("", old.iter().find(|old| !old.expire).map(|old| Condition::VersionsNeverExpire(buckets::text(&old.bucket))));
     let replaced = service.read(read::replaced_rule).ok().flatten();
     status.verdict.add("", replaced.map(|(bucket, days)| Condition::VersionRuleReplaced(buckets::text(&bucket), days)));
+    if !old.is_empty() {
+        status.verdict.add("", super::quota::filled_by_versions(service));
+    }
     if service.tight() {
         let keeps_versions = |bucket: &Bucket| bucket.shape == Shape::Tree && kept(service, bucket).is_some();
         let tree = service.all_buckets().unwrap_or_default().into_iter().find(keeps_versions);

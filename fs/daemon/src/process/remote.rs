@@ -364,12 +364,14 @@ impl RemoteMount {
         }
     }
 
-    /// Completes after an unmount from outside, or with an error when the token is revoked or expires.
+    /// Completes after an unmount from outside, or with an error when the token is revoked, expires or loses the bucket.
     async fn ended(&mut self) -> anyhow::Result<()> {
         let label = self.token.as_ref().filter(|token| !token.name.is_empty()).map_or(String::new(), |token| format!(", {}", token.name));
         let (token, wind_down) = (format!("token {}{label}", self.token_id.0), self.server.wind_down.clone());
+        let bucket = self.server.mount.vfs.bucket().id;
         tokio::select! {
             outcome = self.server.ended() => outcome,
+            () = self.client.lost_bucket(self.token_id, bucket) => bail!("the bucket was removed from this client's token ({token})"),
             why = self.backend.recovery.exit_due() => bail!("{why}"),
             why = self.client.expelled() => bail!("{why} ({token})"),
             () = wind_down_before_expiry(self.token.as_ref(), wind_down) => {

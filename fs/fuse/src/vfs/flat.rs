@@ -35,6 +35,7 @@ impl Filesystem for FlatAdapter {
     }
 
     fn handle(&self, context: Context, op: Op) -> Answer<'_> {
+        self.files.count_request(context, &op);
         repeat::across_sessions(&self.files.vfs, op, move |op| self.dispatch(context, op))
     }
 

@@ -8,6 +8,7 @@ mod credentials;
 mod dirs;
 mod durable_changes;
 mod flat;
+mod load;
 mod locks;
 mod moved;
 mod permission;
@@ -133,6 +134,7 @@ impl Filesystem for VfsAdapter {
     }
 
     fn handle(&self, c: Context, mut op: Op) -> Answer<'_> {
+        self.count_request(c, &op);
         self.set_id.mark(c, &mut op);
         let needs_user = acting::needs_user(&op);
         let answer = repeat::across_sessions(&self.vfs, op, move |op| self.dispatch_if_permitted(c, op));
@@ -210,7 +212,7 @@ impl VfsAdapter {
         match op {
             Op::Getlk(o) => self.test_lock(o),
             Op::Setlk(o) => self.set_lock(c.unique, &o),
-            Op::Read(o) => self.read(c.pid, o),
+            Op::Read(o) => self.read(c, o),
             Op::Write(o) => self.write(c.pid, o),
             Op::Syncfs => later(async move { empty(self.syncfs(c).await) }),
             Op::Getxattr(o) if user_sync::is_request(&o.name) => later(self.answer_user_sync(c, o)),
@@ -220,7 +222,7 @@ impl VfsAdapter {
         }
     }
 
-    fn read(&self, thread: u32, o: op::Read) -> Answer<'_> {
+    fn read(&self, c: Context, o: op::Read) -> Answer<'_> {
         let args = ReadArgs { node: node(o.ino), handle: handle(o.handle), offset: o.offset, len: o.size };
         // The kernel names a lock owner only in reads that bypass the page cache.
         let kind = match o.lock_owner {
@@ -229,9 +231,13 @@ impl VfsAdapter {
             Some(_) => ReadKind::Plain,
         };
         if kind == ReadKind::Fill {
-            self.vfs.note_reader(args.node, thread);
+            self.vfs.note_reader(args.node, c.pid);
         }
-        later(async move { reply(self.vfs.read_for(args, kind).await, |parts| Reply::Data(Parts::from_vec(parts))) })
+        later(async move {
+            let read = self.vfs.read_for(args, kind).await;
+            self.count_read(c.uid, read.iter().flatten().map(|part| part.len()).sum());
+            reply(read, |parts| Reply::Data(Parts::from_vec(parts)))
+        })
     }
 
     fn write(&self, thread: u32, o: op::Write) -> Answer<'_> {

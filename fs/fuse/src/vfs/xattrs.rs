@@ -6,7 +6,7 @@ use crate::op;
 use crate::reply::Reply;
 use bytes::Bytes;
 use holdfast_fs_vfs::{Caller, Error, Result, SetXattrArgs};
-use holdfast_objstore_proto::meta::{AccountId, Usage, XATTR_ACCESS_ACL, XATTR_DEFAULT_ACL, XattrCondition};
+use holdfast_objstore_proto::meta::{AccountId, QuotaBasis, Usage, VersionUsage, XATTR_ACCESS_ACL, XATTR_DEFAULT_ACL, XattrCondition};
 
 /// A buffer size of 0 asks for the length.
 fn sized(value: Bytes, buffer: u32) -> Reply {
@@ -18,7 +18,7 @@ fn sized(value: Bytes, buffer: u32) -> Reply {
 }
 
 /// One quota, with the field names of `holdfast quota list --owners --json`.
-fn quota_json(&(account, usage): &(AccountId, Usage)) -> String {
+fn quota_json(&(account, usage): &(AccountId, Usage), versions: VersionUsage) -> String {
     let (kind, id) = match account {
         AccountId::Bucket => ("bucket", None),
         AccountId::Directory(_) => ("directory", None),
@@ -26,15 +26,26 @@ fn quota_json(&(account, usage): &(AccountId, Usage)) -> String {
     };
     let [id, bytes_max, files_max] = [id, usage.limits.bytes, usage.limits.files].map(|n| n.map_or("null".into(), |n| n.to_string()));
     let used = format!(r#""bytes":{},"files":{}"#, usage.used.bytes, usage.used.files);
-    format!(r#"{{"kind":"{kind}","id":{id},{used},"quota":{{"bytes":{bytes_max},"files":{files_max}}}}}"#)
+
+    let VersionUsage { amount, basis } = if account == AccountId::Bucket { versions } else { VersionUsage::default() };
+    let live_only = if basis == QuotaBasis::LiveOnly { r#","live_only":true"# } else { "" };
+    let mut json = format!(r#"{{"kind":"{kind}","id":{id},{used},"quota":{{"bytes":{bytes_max},"files":{files_max}{live_only}}}"#);
+    if amount.files > 0 {
+        json.push_str(&format!(r#","versions":{{"bytes":{},"files":{}}}"#, amount.bytes, amount.files));
+    }
+    json + "}"
 }
 
 impl VfsAdapter {
     /// The value of `XATTR_QUOTA`. It depends on the caller, and is never listed.
     pub(super) async fn report_quotas(&self, caller: Caller, o: op::Getxattr) -> Reply {
         let groups = Credentials::of(caller).user(self.vfs.inode_number(node(o.ino))).groups;
-        reply(self.vfs.quotas_of(caller, &groups, node(o.ino)).await, |quotas| {
-            sized(format!("[{}]", Vec::from_iter(quotas.iter().map(quota_json)).join(",")).into(), o.size)
+        let quotas = self.vfs.quotas_of(caller, &groups, node(o.ino)).await;
+        let versions = if quotas.is_ok() { self.vfs.version_usage().await } else { VersionUsage::default() };
+
+        reply(quotas, |quotas| {
+            let rows = Vec::from_iter(quotas.iter().map(|quota| quota_json(quota, versions)));
+            sized(format!("[{}]", rows.join(",")).into(), o.size)
         })
     }
 

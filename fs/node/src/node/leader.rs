@@ -204,13 +204,14 @@ impl Node {
         Ok(Leader { background, manager: Manager::new(maps, deps), joins: Default::default() })
     }
 
-    /// Ends the sessions of removed nodes, and of revoked and expired tokens.
+    /// Ends the sessions of removed nodes, and of revoked and expired tokens. The other sessions follow their token's scope.
     async fn evict_expelled(&self, service: &Service) {
         let mut seen = MapVersion::default();
         loop {
             let map = self.client.link.map.until(|map| (map.version > seen).then(|| map.clone())).await;
             seen = map.version;
             service.evict_owners(|peer| expulsion(&map, peer).is_some()).await;
+            service.follow_scopes(&map);
         }
     }
 }

@@ -2,11 +2,15 @@
 
 use crate::handle::Handle;
 use crate::tables::Tables;
-use holdfast_meta_client::Traffic;
+use crate::types::HandleId;
+use holdfast_meta_client::{Consumer, Loads, Traffic};
+use holdfast_objstore_base::load::{Load, LoadMeter};
 use holdfast_objstore_proto::InodeId;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+
+pub(super) type Callers = LoadMeter<Consumer>;
 
 #[derive(Default)]
 pub struct Meter {
@@ -35,6 +39,21 @@ impl Tables {
             handle.traffic.written.fetch_add(bytes, Relaxed);
             handle.note_moved_data();
         }
+    }
+
+    /// The frontend calls it, because only that knows the caller of every request.
+    pub fn count_load(&self, caller: &Consumer, load: Load) {
+        self.callers.count(caller, load);
+        self.metrics().buckets.count(&self.bucket.name, load);
+    }
+
+    /// Unknown for a handle of the previous process.
+    pub fn opener_uid(&self, handle: HandleId) -> Option<u32> {
+        self.handles.get(&handle.0)?.uid
+    }
+
+    pub(crate) fn loads(&self) -> Loads {
+        self.callers.totals().into_iter().map(|(caller, total)| ((caller, self.bucket.name.clone()), total)).collect()
     }
 
     /// The inode of each handle that has moved data, and its bytes since it was opened. The keys are the handles' numbers.

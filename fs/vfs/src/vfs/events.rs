@@ -6,7 +6,7 @@ use crate::tables::session::Session;
 use crate::vfs::Vfs;
 use holdfast_meta_client::losses::LostWrites;
 use holdfast_meta_client::remote::wire::NO_INODE;
-use holdfast_meta_client::{Glimpsed, Hint, Recall, SessionEvents, Traffic, Wanted};
+use holdfast_meta_client::{Glimpsed, Hint, Loads, Recall, SessionEvents, Traffic, Wanted};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::{InodeId, StripeMeta};
 use parking_lot::Mutex;
@@ -151,6 +151,10 @@ impl SessionEvents for Events {
 
     fn traffic(&self) -> Traffic {
         self.vfs().map(|(vfs, _)| vfs.tables.traffic.get()).unwrap_or_default()
+    }
+
+    fn loads(&self) -> Loads {
+        self.vfs().map(|(vfs, _)| vfs.tables.loads()).unwrap_or_default()
     }
 
     fn awaits_space(&self) -> bool {

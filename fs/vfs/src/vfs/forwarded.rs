@@ -10,9 +10,10 @@ use crate::types::{
 };
 use crate::vfs::Vfs;
 use bytes::Bytes;
-use holdfast_meta_client::Traffic;
 use holdfast_meta_client::locks::Lock;
-use holdfast_objstore_proto::meta::{AccountId, Attr, Bucket, SnapshotTag, Usage};
+use holdfast_meta_client::{Consumer, Traffic};
+use holdfast_objstore_base::load::Load;
+use holdfast_objstore_proto::meta::{AccountId, Attr, Bucket, SnapshotTag, Usage, VersionUsage};
 use holdfast_objstore_proto::{Code, InodeId, SessionId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,6 +39,7 @@ impl Vfs {
             pub async fn statfs_at(&self, node: NodeId) -> StatFs;
             pub fn statfs(&self) -> StatFs;
             pub async fn quotas_of(&self, caller: Caller, groups: &[u32], node: NodeId) -> Result<Vec<(AccountId, Usage)>>;
+            pub async fn version_usage(&self) -> VersionUsage;
             pub async fn unlink(&self, parent: NodeId, name: Bytes) -> Result<()>;
             pub async fn rmdir(&self, parent: NodeId, name: Bytes) -> Result<()>;
             pub async fn getxattr(&self, node: NodeId, name: &[u8]) -> Result<Bytes>;
@@ -125,6 +127,8 @@ impl Vfs {
             pub fn is_lease_lapsed(&self) -> bool;
             pub fn is_leased(&self) -> bool;
             pub fn traffic_by_handle(&self) -> BTreeMap<u64, (InodeId, Traffic)>;
+            pub fn opener_uid(&self, handle: HandleId) -> Option<u32>;
+            pub fn count_load(&self, caller: &Consumer, load: Load);
             pub fn metrics(&self) -> &Arc<Metrics>;
             pub fn bucket(&self) -> &Bucket;
             pub fn code(&self) -> Code;

@@ -15,7 +15,7 @@ use holdfast_objstore_proto::caller::Actors;
 use holdfast_objstore_proto::events::{Gap, Page, Rule, Start};
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, DirEntry, ListPage, ListQuery, Name, ObjectInfo, Owner, Protection, QuotaTarget, QuotaView, Reply, StoredObject,
-    Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
+    Upload, UploadPart, VersionId, VersionPage, VersionQuery, VersionUsage, Xattrs,
 };
 use holdfast_objstore_proto::meta::{HistoryPage, MapPage, MapQuery, MovedChunks, UserQuery, set_actors};
 use holdfast_objstore_proto::meta::{SizeQuery, SizeStep};
@@ -293,6 +293,10 @@ impl Meta for Remote {
 
     fn events(&self, bucket: BucketId, start: Start) -> BoxFuture<'_, MetaResult<Result<Page, Gap>>> {
         call!(self.0, Call::Events(bucket, start), Answer::Events(page) => page)
+    }
+
+    fn version_usage(&self, bucket: BucketId) -> BoxFuture<'_, MetaResult<VersionUsage>> {
+        call!(self.0, Call::VersionUsage(bucket), Answer::VersionUsage(usage) => usage)
     }
 
     fn notification_rules(&self, bucket: BucketId) -> BoxFuture<'_, MetaResult<Vec<Rule>>> {

@@ -17,7 +17,7 @@ use holdfast_objstore_proto::meta::{
     Attr, Bucket, CHUNK_BYTES, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Owner, OwnersView, Protection,
     QuotaTarget, QuotaView, Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
-use holdfast_objstore_proto::meta::{HistoryPage, MapPage, MapQuery, MovedChunks, UserQuery};
+use holdfast_objstore_proto::meta::{HistoryPage, MapPage, MapQuery, MovedChunks, RestoreTarget, UserQuery, VersionUsage};
 use holdfast_objstore_proto::meta::{SizeQuery, SizeStep};
 use holdfast_objstore_proto::space::SpaceCredit;
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, StripeMeta, UploadId};
@@ -99,6 +99,8 @@ pub struct Report {
     pub rate: Traffic,
     /// See [`SessionEvents::missing_osds`](crate::SessionEvents::missing_osds).
     pub missing_osds: Vec<holdfast_objstore_proto::OsdId>,
+    /// Since the previous report. Release 0.8.0 neither sends nor reads it.
+    pub busiest: crate::Appended<crate::Busiest>,
 }
 
 pub type Recalls = Vec<(u64, Callback)>;
@@ -379,6 +381,7 @@ pub enum Call {
     ReportWaitingNames(Box<crate::WaitingNames>),
     Sizes(Box<SizeQuery>),
     SubmitFor(Box<Command>, Actors),
+    VersionUsage(BucketId),
 }
 
 impl Call {
@@ -408,7 +411,10 @@ impl Call {
     pub fn level(&self) -> FormatLevel {
         match self {
             Self::Submit(command) => command.level(),
-            Self::Sizes(_) | Self::SubmitFor(..) => FormatLevel::V10,
+            Self::Sizes(_) | Self::SubmitFor(..) | Self::VersionUsage(_) => FormatLevel::V10,
+            Self::History(query) if query.request.restore.is_some_and(|restore| matches!(restore.target, RestoreTarget::Copy { .. })) => {
+                FormatLevel::V10
+            }
             _ => FormatLevel::OLDEST_SERVED,
         }
     }
@@ -465,6 +471,7 @@ pub enum Answer {
     Sizes(SizeStep),
     /// Answers [`Call::History`] if an entry has a caller, which needs format level 10.
     HistoryWithActors(HistoryPage, Vec<Option<Actor>>),
+    VersionUsage(VersionUsage),
 }
 
 impl Prefetched {

@@ -93,6 +93,11 @@ impl Recount {
         }
         r.count::<Links>(keys::QUOTA_LINKS);
         r.count::<Sweep>(keys::QUOTA_SWEEP);
+        r.each_raw(keys::LIVE_ONLY, |r, key, _| {
+            let bucket = BucketId(key.last_chunk().map_or(0, |id| u32::from_be_bytes(*id)));
+            let is_limited = self.accounts.get(&(bucket, ProjectId::NONE)).is_some_and(|whole| whole.usage.limits.is_set());
+            r.expect(is_limited, || format!("{bucket} leaves its versions out of a quota that it does not have"));
+        });
         if self.rules == Rules::All {
             r.count::<Walk>(keys::QUOTA_WALK);
         }

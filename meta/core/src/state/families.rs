@@ -136,6 +136,7 @@ families! {
     0xb9 OWNER_LIMITS "owner-limits" owner_limits(bucket: BucketId, owner: QuotaOwner) => | of::<proto::meta::Limits>;
     0xba OWNER_USAGE "owner-usage" owner_usage(bucket: BucketId, owner: QuotaOwner) => usage::owners::OwnerUsage as "owner usage";
     0xbb GATEWAY_USER "gateway-user" gateway_user(uid: u32) => | dump::empty;
+    0xbc LIVE_ONLY "live-only" live_only(bucket: BucketId) => | dump::empty;
 
     0xc0 NAME_OF "name-of" name_of(ino: InodeId, name: &[u8]) => | dump::saved;
     0xc1 NAME_PASS "name-pass" => paths::Pass as "pass over names";

@@ -1,5 +1,6 @@
 //! Usage and quotas, command by command. `check` recounts after each one.
 
+mod live_only;
 mod owners;
 mod random;
 

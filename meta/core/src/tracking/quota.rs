@@ -5,6 +5,7 @@
 
 pub mod deletions;
 pub(crate) mod links;
+pub(crate) mod live_only;
 pub mod owners;
 mod paths;
 mod read;
@@ -12,6 +13,7 @@ pub(crate) mod walk;
 
 pub use crate::commands::apply::quota_shortage as shortage;
 pub use crate::tracking::usage::{Account, account};
+pub use live_only::version_usage;
 pub use paths::Paths;
 pub use read::{Work, accounts, flags, is_limited, project_at, view, view_for, work, work_except};
 
@@ -47,10 +49,10 @@ pub(crate) fn enforced(kv: &dyn KvRead, ctx: Ctx, command: &Command) -> Result<E
     Ok(match command {
         // A change of a file's owner adds nothing to its bucket that the caller has asked for.
         Command::SetAttr { .. } | Command::SetAttrAs { .. } => Enforced { owners: true, ..Enforced::default() },
-        // The version that a deletion uncovers has counted for the bucket all along.
-        Command::ChangeVersion { change: VersionChange::Delete { .. }, .. } => {
+        // The version that a deletion uncovers has counted for the bucket all along, unless its quota leaves versions out.
+        Command::ChangeVersion { bucket, change: VersionChange::Delete { .. }, .. } => {
             if format_level(kv)?.has(Feature::QuotaCallers) {
-                Enforced { bucket: false, ..all }
+                Enforced { bucket: live_only::is_set(kv, *bucket)?, ..all }
             } else {
                 Enforced::default()
             }
@@ -78,6 +80,7 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, change: &QuotaChange) -> Done<Reply>
         QuotaChange::CountOwners { bucket, rows_max } => return owners::step(tx, *bucket, *rows_max),
         QuotaChange::Release { inos } => deletions::release(tx, inos)?,
         QuotaChange::NoteGatewayUser { uid } => owners::note_gateway_user(tx, *uid)?,
+        QuotaChange::SetBucket { bucket, bytes, files, basis } => live_only::set(tx, *bucket, (*bytes, *files), *basis)?,
     }
     Ok(Reply::Done)
 }
@@ -99,6 +102,9 @@ fn set(tx: &mut Tx, bucket: BucketId, path: &Name, (bytes, files): (Option<u64>,
 
     if ino == record.root {
         whole.usage.limits = changed(whole.usage.limits);
+        if !whole.usage.limits.is_set() {
+            live_only::clear(tx, bucket)?;
+        }
         put_account(tx, bucket, ProjectId::NONE, &whole);
         return Ok(());
     }
@@ -232,7 +238,8 @@ fn enclosing(kv: &(impl KvRead + ?Sized), mut ino: InodeId, directory: &Inode) -
 pub(crate) fn project_of_key(kv: &(impl KvRead + ?Sized), bucket: BucketId, key: &Name) -> Result<(ProjectId, Option<u64>), StateError> {
     let find = || -> Done<(ProjectId, Option<u64>)> {
         let spot = object::locate(kv, &bucket::by_id(kv, bucket)?, key)?;
-        let keeps_old = crate::tracking::versions::Settings::of(kv, bucket)?.versioning == Versioning::Enabled;
+        let is_versioned = crate::tracking::versions::Settings::of(kv, bucket)?.versioning == Versioning::Enabled;
+        let keeps_old = is_versioned && !live_only::is_set(kv, bucket)?;
         let old = spot.found.filter(|entry| entry.kind == Kind::File && !keeps_old).map(|entry| dir::inode(kv, entry.ino)).transpose()?;
         Ok((project_of(kv, &dir::open(kv, spot.dir)?)?, old.map(|old| old.size)))
     };
@@ -285,6 +292,7 @@ pub(crate) fn bucket_created(tx: &mut Tx, bucket: BucketId, root: InodeId) -> Do
 pub(crate) fn bucket_deleted(tx: &mut Tx, bucket: BucketId) -> Done<()> {
     if account(tx, bucket, ProjectId::NONE)?.is_some() {
         owners::remove_all(tx, bucket)?;
+        live_only::clear(tx, bucket)?;
         tx.delete(keys::account(bucket, ProjectId::NONE));
     }
     Ok(())

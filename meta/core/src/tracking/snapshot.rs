@@ -25,7 +25,7 @@ pub use reserved::check_reserved_key;
 pub(crate) use restore::restore;
 pub use restore::{restorable, restore_warnings};
 pub(crate) use schedule::remove_all as remove_schedules;
-pub use schedule::{Schedule, expired, schedules};
+pub use schedule::{Schedule, check_new_schedules, expired, schedules};
 pub use space::{SpaceCursor, unique_bytes};
 
 use crate::commands::bucket;

@@ -13,7 +13,7 @@ use crate::state::fail::Done;
 use crate::state::keys;
 use crate::state::record::{Inode, default_if_absent, encode, load};
 use crate::state::tx::Tx;
-use crate::tracking::quota::links;
+use crate::tracking::quota::{links, live_only};
 use crate::{KvRead, StateError};
 use holdfast_objstore_proto::meta::{AccountId, Amount, Kind, MetaError, Owner, ProjectId, QuotaShortage, Usage};
 use holdfast_objstore_proto::{BucketId, InodeId};
@@ -199,7 +199,8 @@ fn check_room(tx: &mut Tx, bucket: BucketId, account: AccountId, usage: Usage, n
         return Ok(());
     }
 
-    tx.ledger.shortage = Some(QuotaShortage { bucket, account, usage, need });
+    let versions = if account == AccountId::Bucket { live_only::version_usage(tx.before(), bucket)?.charged() } else { Amount::default() };
+    tx.ledger.shortage = Some(QuotaShortage { bucket, account, usage, need, versions });
     Err(MetaError::QuotaExceeded.into())
 }
 
@@ -247,14 +248,24 @@ pub(crate) fn settle(tx: &mut Tx, enforced: Enforced) -> Done<()> {
         }
     }
     for Changed { id, stored, usage, released, .. } in accounts {
-        let Some(stored) = stored.filter(|stored| stored.usage != usage) else { continue };
-        let growth = usage.used.zip(stored.usage.used, u64::saturating_sub).zip(released, u64::saturating_sub);
+        let Some(stored) = stored else { continue };
         let (account, is_enforced) =
             if id.1.is_none() { (AccountId::Bucket, enforced.bucket) } else { (AccountId::Directory(id.1), enforced.directories) };
+
         if is_enforced {
-            check_room(tx, id.0, account, stored.usage, growth)?;
+            let (mut before, mut after) = (stored.usage, usage);
+            // A version that returns adds to the live files, although the whole usage stays the same.
+            if id.1.is_none() && usage.limits.is_set() && live_only::is_set(tx, id.0)? {
+                before = live_only::version_usage(tx.before(), id.0)?.limited_part(before);
+                after = live_only::version_usage(tx, id.0)?.limited_part(after);
+            }
+            let growth = after.used.zip(before.used, u64::saturating_sub).zip(released, u64::saturating_sub);
+            check_room(tx, id.0, account, before, growth)?;
         }
-        put_account(tx, id.0, id.1, &Account { usage, ..stored });
+
+        if stored.usage != usage {
+            put_account(tx, id.0, id.1, &Account { usage, ..stored });
+        }
     }
 
     owners.note_flat_versions(tx)?;

@@ -60,7 +60,10 @@ pub fn requests() -> Vec<Vec<u8>> {
                 awaits_space: true,
             },
         )),
-        encode(&LeaseRequest::Report(key, Report { host: "laptop".into(), rate: Default::default(), missing_osds: vec![OsdId(3)] })),
+        encode(&LeaseRequest::Report(
+            key,
+            Report { host: "laptop".into(), rate: Default::default(), missing_osds: vec![OsdId(3)], busiest: busiest() },
+        )),
         encode(&MetaRequest { key, wait_ms: 1000, sequence: None, call: Arc::new(Call::ReportWaitingNames(Box::new(waiting_names()))) }),
         encode(&MetaRequest { key, wait_ms: 1000, sequence: Some(Sequence { seq: 3, acked: 1, after: 2 }), call }),
         encode(&MetaRequest { key, wait_ms: 1000, sequence: None, call: Arc::new(guess) }),
@@ -115,4 +118,10 @@ pub fn reply(bytes: &[u8]) {
             assert!(extent.inline.is_none_or(|data| (extent.stripe_offset + extent.len) as usize <= data.len()));
         }
     }
+}
+
+fn busiest() -> holdfast_meta_client::Appended<holdfast_meta_client::Busiest> {
+    let (bucket, load) = (holdfast_objstore_proto::meta::Name::from_static(b"lab"), holdfast_objstore_base::load::Load::REQUEST);
+    let callers = vec![((holdfast_meta_client::Consumer::Key("backup".into()), bucket.clone()), load)];
+    holdfast_meta_client::Appended(holdfast_meta_client::Busiest { callers, buckets: vec![(bucket, load)] })
 }

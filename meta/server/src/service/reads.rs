@@ -104,7 +104,7 @@ impl Core {
 
     pub(crate) fn buckets(&self, session: &Session) -> MetaResult<Vec<Bucket>> {
         let mut all = self.plain(session, |kv| read::buckets(kv))?;
-        all.retain(|b| !is_system_name(&b.name) && session.scope().is_none_or(|scope| super::sessions::scope::covers(scope, b)));
+        all.retain(|b| !is_system_name(&b.name) && session.scope().is_none_or(|scope| super::sessions::scope::covers(&scope, b)));
         Ok(all)
     }
 

@@ -46,6 +46,12 @@ impl AclEntry {
 pub struct Acl(Vec<AclEntry>);
 
 impl Acl {
+    /// The ACL that says no more than `mode`.
+    pub fn of_mode(mode: u32) -> Acl {
+        let entry = |(tag, shift): (u16, u32)| AclEntry { tag, permissions: ((mode >> shift) & 7) as u16, id: u32::MAX };
+        Acl([(OWNER, 6), (GROUP, 3), (OTHER, 0)].into_iter().map(entry).collect())
+    }
+
     pub fn parse(bytes: &[u8]) -> Option<Acl> {
         let (entries, []) = bytes.strip_prefix(&VERSION)?.as_chunks::<8>() else { return None };
         let entry = |&[t0, t1, p0, p1, id @ ..]: &[u8; 8]| AclEntry {

@@ -7,6 +7,8 @@ use std::fmt;
 
 /// The smallest window of a mount. It holds the largest write that the kernel sends.
 pub const WINDOW_BYTES_MIN: u64 = 2 << 20;
+/// Among the quotas that a replica receives, it repeats the bucket's limits if they leave out old versions. No directory has this path.
+pub const LIVE_ONLY_PATH: &[u8] = b"/live-only";
 
 /// Names a directory quota. The inodes of its tree carry the id, which is never used again.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -104,6 +106,36 @@ impl Usage {
     }
 }
 
+/// Whether a bucket's limits count its old versions. No other quota counts them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum QuotaBasis {
+    #[default]
+    WithVersions,
+    LiveOnly,
+}
+
+/// What only the old versions of a tree keep, and how the bucket's limits treat it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VersionUsage {
+    pub amount: Amount,
+    pub basis: QuotaBasis,
+}
+
+impl VersionUsage {
+    /// The part that takes room in the bucket's quota.
+    pub fn charged(self) -> Amount {
+        if self.basis == QuotaBasis::WithVersions { self.amount } else { Amount::default() }
+    }
+
+    /// What the limits see of a bucket's whole usage.
+    pub fn limited_part(self, whole: Usage) -> Usage {
+        match self.basis {
+            QuotaBasis::WithVersions => whole,
+            QuotaBasis::LiveOnly => Usage { used: whole.used.zip(self.amount, u64::wrapping_sub), ..whole },
+        }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum QuotaChange {
     /// Changes the limits of the directory at `path`, or of the bucket if `path` is empty. `None` keeps a limit and `Some(0)` removes
@@ -123,6 +155,8 @@ pub enum QuotaChange {
     Release { inos: Vec<InodeId> },
     /// A gateway runs as this user, so the default limit does not apply to it. Replies `Done`.
     NoteGatewayUser { uid: u32 },
+    /// Like `Set` for a whole bucket, and also chooses what its limits count. Needs format level 10.
+    SetBucket { bucket: BucketId, bytes: Option<u64>, files: Option<u64>, basis: QuotaBasis },
 }
 
 impl Command {
@@ -156,6 +190,8 @@ pub struct QuotaShortage {
     pub account: AccountId,
     pub usage: Usage,
     pub need: Amount,
+    /// The part of the usage that is old versions.
+    pub versions: Amount,
 }
 
 impl QuotaShortage {
@@ -173,12 +209,18 @@ impl fmt::Display for QuotaShortage {
         }
 
         let Usage { used, limits, .. } = self.usage;
-        let (unit, used, limit, need) = if self.need.bytes > self.usage.room().bytes {
-            ("bytes", used.bytes, limits.bytes, self.need.bytes)
+        let (unit, used, limit, need, versions) = if self.need.bytes > self.usage.room().bytes {
+            ("bytes", used.bytes, limits.bytes, self.need.bytes, self.versions.bytes)
         } else {
-            ("files", used.files, limits.files, self.need.files)
+            ("files", used.files, limits.files, self.need.files, self.versions.files)
         };
-        write!(f, " has used {used} of {} {unit}, and the request needs {need} more", limit.unwrap_or(u64::MAX))
+        write!(f, " has used {used} of {} {unit}, and the request needs {need} more", limit.unwrap_or(u64::MAX))?;
+
+        if versions > 0 {
+            write!(f, "; old versions take {versions} {unit} of that, and deleting files frees none")?;
+            f.write_str("; an administrator can leave them out with `holdfast quota set BUCKET --live-only`")?;
+        }
+        Ok(())
     }
 }
 

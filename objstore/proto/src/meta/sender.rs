@@ -52,6 +52,7 @@ impl Command {
             C::Restage { .. } | C::RecordScan(_) | C::SetUnconfirmed(_) | C::ReportClock { .. } => (Service, L::V9),
             C::UpdateMap(_) | C::ChangeTopology(_) | C::SetDiskRecords(_) | C::SetOutagePolicy(_) => (Service, L::V9),
             C::ChangeCodes(super::CodeChange::Follow(_)) => (Service, L::V10),
+            C::Quota(super::QuotaChange::SetBucket { .. }) => (Service, L::V10),
             C::SetRepairShare(_) | C::ChangeCodes(_) | C::Bucket(_) | C::Quota(_) => (Service, L::V9),
             C::Snapshot(_) | C::Hold(_) | C::History(_) | C::Events(_) => (Service, L::V9),
             C::S3(crate::access::S3Change::ReplaceWholeKey { .. } | crate::access::S3Change::NoteKeyUses(_)) => (Service, L::V10),

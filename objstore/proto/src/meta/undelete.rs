@@ -105,6 +105,11 @@ pub enum RestoreTarget {
     Ago(TimeNs),
     /// One version of the path itself.
     Version(VersionId),
+    /// The same version, but the path stays as it is. The data goes into an empty file of the user. Needs format level 10.
+    Copy {
+        version: VersionId,
+        into: InodeId,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

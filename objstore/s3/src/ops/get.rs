@@ -158,7 +158,7 @@ pub async fn get(door: &Arc<Inner>, r: S3Request<GetObjectInput>) -> S3Result<S3
         }
     };
     let mut response = described!(GetObjectOutput, object, selected, i, access, reader);
-    response.output.body = Some(body);
+    response.output.body = Some(crate::load::download(door, &r.extensions, body));
     Ok(response)
 }
 

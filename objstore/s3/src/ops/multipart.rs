@@ -82,7 +82,8 @@ pub async fn part(door: &Arc<Inner>, r: S3Request<UploadPartInput>) -> S3Result<
     let sums = Sums::from_headers(&r.headers, upload_note(&upload.info, UPLOAD_ALGORITHM))?;
     let length = i.content_length.and_then(|n| u64::try_from(n).ok());
     let declared = Declared { headers: &r.headers, trailers: r.extensions.get(), length };
-    let body = ingest(door, &session, &bucket, InodeId(0), i.body, declared, sums).await?;
+    let body = crate::load::upload(door, &r.extensions, i.body);
+    let body = ingest(door, &session, &bucket, InodeId(0), body, declared, sums).await?;
     let part = commit_part(&session, bucket.id, id, number, body).await?;
     let mut out = UploadPartOutput { e_tag: Some(ETag::Strong(part.etag)), ..Default::default() };
     set_checksums!(out, part.checksums);

@@ -12,7 +12,7 @@ use crate::{directories, error, events, settings};
 use holdfast_meta_client::MetaError;
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::events::FORM_HEADER;
-use holdfast_objstore_proto::meta::{Amount, Command, ObjectInfo, Owner, PutObject, QuotaShortage, QuotaTarget};
+use holdfast_objstore_proto::meta::{AccountId, Amount, Command, ObjectInfo, Owner, PutObject, QuotaShortage, QuotaTarget};
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result};
 use std::sync::Arc;
@@ -27,11 +27,14 @@ async fn check_quota(door: &Inner, session: &Session, bucket: BucketId, key: &st
     let Ok(view) = session.meta.quota(bucket, QuotaTarget::Key(super::key(key)), Some(owner)).await else { return Ok(()) };
 
     let need = |account| Amount::of_bytes(length.saturating_sub(view.replaced_in(account)));
-    let mut shortages = view.accounts().map(|(account, usage)| QuotaShortage { bucket, account, usage, need: need(account) });
-    match shortages.find(|shortage| !shortage.may_end_with_deletions()) {
-        Some(shortage) => Err(error::meta(MetaError::OverQuota(shortage.to_string()))),
-        None => Ok(()),
+    let mut shortages =
+        view.accounts().map(|(account, usage)| QuotaShortage { bucket, account, usage, need: need(account), versions: Amount::default() });
+    let Some(mut shortage) = shortages.find(|shortage| !shortage.may_end_with_deletions()) else { return Ok(()) };
+
+    if shortage.account == AccountId::Bucket {
+        shortage.versions = session.meta.version_usage(bucket).await.unwrap_or_default().charged();
     }
+    Err(error::meta(MetaError::OverQuota(shortage.to_string())))
 }
 
 pub async fn put(door: &Arc<Inner>, r: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
@@ -45,7 +48,8 @@ pub async fn put(door: &Arc<Inner>, r: S3Request<PutObjectInput>) -> S3Result<S3
     let length = r.input.content_length.and_then(|n| u64::try_from(n).ok());
     check_quota(door, &session, bucket.id, &r.input.key, Caller::of(&r.extensions).owner(door), length).await?;
     let declared = Declared { headers: &r.headers, trailers: r.extensions.get(), length };
-    let body = ingest(door, &session, &bucket, ino, r.input.body, declared, sums).await?;
+    let body = crate::load::upload(door, &r.extensions, r.input.body);
+    let body = ingest(door, &session, &bucket, ino, body, declared, sums).await?;
     let mut info = ObjectInfo { etag: Some(body.etag()), headers, checksums: body.checksums.clone(), parts: Vec::new() };
     if r.extensions.get::<events::FromForm>().is_some() {
         events::mark(&mut info, FORM_HEADER);

@@ -11,7 +11,7 @@ use holdfast_fs_node::Change;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::access::{AccessKey, KeyPolicy, KeyRows, KeyValidity, S3Change, StoredKey, WholeKey};
-use holdfast_objstore_proto::meta::{CodeChange, Command, Owner, Shape};
+use holdfast_objstore_proto::meta::{CodeChange, Command, Owner, QuotaBasis, Shape};
 use holdfast_objstore_proto::topology::{DeviceClass, TopologyChange};
 use std::time::Duration;
 
@@ -31,17 +31,21 @@ pub async fn repack(run: &Run, step: &Values) -> Result<(), Broken> {
     Ok(())
 }
 
-/// With 0 KiB it removes the quota.
+/// With 0 KiB it removes the quota. Half of the quotas of whole buckets choose whether they count old versions.
 pub async fn quota(run: &Run, step: &Values) -> Result<(), Broken> {
     let (_operator, place) = (run.operator.lock().await, step.index("place"));
     let Some(bucket) = run.bucket_name(place) else { return Ok(()) };
     run.model.borrow_mut().bucket(place).has_quota |= step.is("kib");
     let path = name(if step.is("directory") { "m/b" } else { "" });
-    if run
-        .command(site_of(place), async |leader| leader.service.set_quota(&bucket, path.clone(), Some(step.get("kib") << 10), None).await)
-        .await?
-        .is_ok()
-    {
+    let bytes = Some(step.get("kib") << 10);
+    let bases = [Some(QuotaBasis::LiveOnly), Some(QuotaBasis::WithVersions), None, None];
+    let basis = bases[step.rng().below(4) as usize].filter(|_| path.is_empty() && step.is("kib"));
+
+    let set = async |leader: &holdfast_fs_node::Background| match basis {
+        Some(basis) => leader.service.set_bucket_quota(&bucket, bytes, None, basis).await,
+        None => leader.service.set_quota(&bucket, path.clone(), bytes, None).await,
+    };
+    if run.command(site_of(place), set).await?.is_ok() {
         run.effect(place, Feature::Quotas);
     }
     Ok(())

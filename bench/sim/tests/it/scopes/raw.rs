@@ -147,8 +147,12 @@ impl Raw {
             presence: Default::default(),
             inline_wanted: Default::default(),
         };
-        let report =
-            holdfast_meta_client::remote::wire::Report { host: String::new(), rate: Default::default(), missing_osds: Default::default() };
+        let report = holdfast_meta_client::remote::wire::Report {
+            host: String::new(),
+            rate: Default::default(),
+            missing_osds: Default::default(),
+            busiest: Default::default(),
+        };
         let requests = [
             LeaseRequest::Update(key, update),
             LeaseRequest::Poll { key, after: 0, is_long: Default::default() },

@@ -249,6 +249,7 @@ pub fn calls(target: &Target) -> Vec<(Right, Call)> {
         Call::Quota { bucket, target: QuotaTarget::Inode(ino) },
         Call::QuotaWindow { bucket, target: QuotaTarget::Inode(ino), owner: OWNER },
         Call::QuotaFor { bucket, target: QuotaTarget::Inode(ino), owner: OWNER },
+        Call::VersionUsage(bucket),
         Call::Version { bucket, key: KEY, id: None },
         Call::ListVersions { bucket, query: VersionQuery { items_max: 10, ..VersionQuery::default() } },
         Call::Lookup { dir: SnapshotTag::LIST.inode(dir), name: "first".into() },

@@ -1,6 +1,7 @@
 //! `holdfast quota show`: asks a mount for the caller's quotas. Any user may do that.
 
 use super::owners::{describe, is_full};
+use crate::args::duration::counted;
 use crate::output::human;
 use crate::table::{or_dash, print_json, render};
 use anyhow::{Context, bail};
@@ -27,6 +28,7 @@ pub fn run(path: &Path, json: bool) -> anyhow::Result<()> {
     }
 
     let quotas: Vec<api::OwnerQuota> = serde_json::from_slice(&value).context(malformed)?;
+    let whole: Vec<api::Quota> = serde_json::from_slice(&value).context(malformed)?;
     if quotas.is_empty() {
         println!("no quota applies at {}", path.display());
         return Ok(());
@@ -37,7 +39,23 @@ pub fn run(path: &Path, json: bool) -> anyhow::Result<()> {
         vec![describe(q), human(q.bytes), or_dash(limits.bytes.map(human)), q.files.to_string(), or_dash(limits.files), note.into()]
     };
     print!("{}", render(&["QUOTA", ">USED", ">LIMIT", ">FILES", ">LIMIT", ""], quotas.iter().map(row)));
+    whole.iter().filter_map(explain_versions).for_each(|text| println!("{text}"));
     Ok(())
+}
+
+/// Only the row of a bucket has versions.
+fn explain_versions(quota: &api::Quota) -> Option<String> {
+    let versions = quota.versions.as_ref()?;
+    let taken = format!("{} in {}", human(versions.bytes()), counted(versions.files(), "file"));
+
+    Some(if quota.quota?.live_only() {
+        format!("old versions take another {taken}, which the quota leaves out")
+    } else {
+        format!(
+            "old versions take {taken} of the bucket's usage, and deleting files frees none of it\n\
+             an administrator can leave them out with `holdfast quota set BUCKET --live-only`"
+        )
+    })
 }
 
 fn read(path: &Path) -> io::Result<Vec<u8>> {

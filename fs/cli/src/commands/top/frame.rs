@@ -1,7 +1,7 @@
 //! One update of `holdfast top`, as text.
 
 use super::contended::Contended;
-use super::names;
+use super::{busiest, names};
 use crate::commands::cache::hit_rate;
 use crate::commands::sessions::{host, rate};
 use crate::output::human;
@@ -23,6 +23,8 @@ pub struct Frame {
     /// The busiest of each layer first, then the second busiest, and so on.
     operations: Vec<(Layer, Vec<String>)>,
     files: Rows,
+    callers: Rows,
+    buckets: Rows,
     clients: Rows,
     contended: Rows,
 }
@@ -45,7 +47,7 @@ fn per_second(bytes: u64, seconds: f64) -> String {
 }
 
 impl Frame {
-    pub fn new(place: &str, before: &Activity, now: &Activity, clients: &[api::Client], contended: Rows) -> Frame {
+    pub fn new(place: &str, before: &Activity, now: &Activity, cluster: &api::ListClientsReply, contended: Rows) -> Frame {
         let seconds = now.at_ms.saturating_sub(before.at_ms).max(1) as f64 / 1000.0;
         let read = now.cache_read_bytes.saturating_sub(before.cache_read_bytes);
         let hits = (100 * now.cache_hit_bytes.saturating_sub(before.cache_hit_bytes)).checked_div(read);
@@ -60,7 +62,9 @@ impl Frame {
             summary: format!("holdfast top: {}, last {seconds:.1} s, cache hits {hits}\n{disk_cache}\n{throughput}", printable(place)),
             operations: operations(before, now, seconds),
             files: files(before, now, seconds),
-            clients: client_rows(clients),
+            callers: cluster.callers.iter().map(busiest::row).collect(),
+            buckets: cluster.buckets.iter().map(busiest::row).collect(),
+            clients: client_rows(&cluster.clients),
             contended,
         }
     }
@@ -73,7 +77,13 @@ impl Frame {
         let mut tables = vec![self.summary.clone(), render(&head, shown.into_iter().map(|(_, row)| row))];
         let file_head = [">READ", ">WRITTEN", "PROGRAM", "FILE"];
         let client_head = [">READ", ">WRITTEN", ">CALLS/S", "SESSION", "KIND", "HOST", "BUCKET"];
-        for (head, rows) in [(&file_head[..], &self.files), (&client_head[..], &self.clients), (&Contended::HEAD[..], &self.contended)] {
+        for (head, rows) in [
+            (&busiest::CALLER_HEAD[..], &self.callers),
+            (&busiest::BUCKET_HEAD[..], &self.buckets),
+            (&file_head[..], &self.files),
+            (&client_head[..], &self.clients),
+            (&Contended::HEAD[..], &self.contended),
+        ] {
             tables.extend((!rows.is_empty()).then(|| render(head, rows.iter().take(others).cloned())));
         }
         tables.join("\n")

@@ -45,6 +45,11 @@ impl Source {
         if of.names_cluster() { Err(refusal) } else { Channel::open(subject).map(Self::Mount).ok_or(refusal) }
     }
 
+    /// The mount of the path, even for an administrator, and the existing directory that is nearest to the path.
+    pub fn open_mount(subject: &Subject) -> Option<(Self, bucket_path::Nearest)> {
+        Some((Self::Mount(Channel::open(subject)?), bucket_path::nearest_directory(&subject.path)?))
+    }
+
     /// If the path is on a mount, only that mount commits its changes. Asking it for a page makes it do so.
     pub async fn open_for_listing(subject: &Subject) -> anyhow::Result<Self> {
         let mut source = Self::open(subject).await?;
@@ -86,6 +91,7 @@ impl Source {
         let version_id = match target {
             RestoreTarget::Last => None,
             RestoreTarget::Version(id) => Some(id.to_string()),
+            RestoreTarget::Copy { .. } => bail!("only a mount copies a version"),
             RestoreTarget::All | RestoreTarget::At(_) | RestoreTarget::Ago(_) => {
                 request.at_ns = if let RestoreTarget::At(ns) = target { Some(ns) } else { None };
                 request.ago_ns = if let RestoreTarget::Ago(ns) = target { Some(ns) } else { None };

@@ -134,6 +134,19 @@ fn a_prefix_token_creates_and_revokes_only_client_tokens_of_its_buckets() {
 }
 
 #[test]
+fn a_prefix_token_changes_a_client_token_only_if_it_covers_both_lists() {
+    let adding = |id, bucket: &str| api::SetTokenBucketsRequest { id, add: vec![bucket.into()], remove: Vec::new() };
+    let changeable = |caller: Caller, bucket| Vec::from_iter((0..9).filter(|id| allows(&caller, adding(*id, bucket))));
+
+    assert_eq!(changeable(holder(Some("k8s-"), false), "k8s-b"), [3]);
+    assert!(changeable(holder(Some("k8s-"), false), "web-a").is_empty());
+    assert!(changeable(holder(Some("k8s-"), true), "k8s-b").is_empty());
+
+    let narrowing = api::SetTokenBucketsRequest { id: 4, add: Vec::new(), remove: vec!["web-a".into()] };
+    assert!(!allows(&holder(Some("k8s-"), false), narrowing));
+}
+
+#[test]
 fn a_mounts_only_token_has_only_the_methods_of_a_node_plugin() {
     let Caller::Token(token) = holder(Some("web-"), false) else { unreachable!() };
     let (caller, messages) = (Caller::Token(TokenHolder { is_mounts_only: true, ..token }), messages());

@@ -73,6 +73,9 @@ pub struct QuotaEntry {
     pub bytes: Option<u64>,
     #[serde(default, deserialize_with = "directory_count")]
     pub files: Option<u64>,
+    /// The limits of a whole tree leave out its old versions.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub live_only: bool,
 }
 
 /// The fields are those of [`api::OwnerQuota`], with the owner's own limits.
@@ -207,6 +210,10 @@ impl BucketEntry {
             || directories.windows(2).any(|two| two[1].starts_with(&two[0]))
         {
             return Err("the paths of quotas cannot be nested, or contain . or ..".into());
+        }
+        let is_unfit = |quota: &QuotaEntry| shape == Shape::Flat || !quota.names().is_empty() || quota.bytes.or(quota.files).is_none();
+        if self.quotas.iter().any(|quota| quota.live_only && is_unfit(quota)) {
+            return Err("live_only needs a tree, the path / and a limit".into());
         }
         self.owner_limits()?;
         if self.keep_events_seconds == Some(0) {

@@ -118,7 +118,7 @@ impl Conversion {
 fn quota(text: &str) -> Result<Option<QuotaEntry>, String> {
     let quota: Value = serde_json::from_str(text).map_err(|e| e.to_string())?;
     let bytes = ["size", "quota"].into_iter().filter_map(|field| quota[field].as_u64()).find(|bytes| *bytes > 0);
-    Ok(bytes.is_some().then(|| QuotaEntry { path: "/".into(), bytes, files: None }))
+    Ok(bytes.is_some().then(|| QuotaEntry { path: "/".into(), bytes, files: None, live_only: false }))
 }
 
 /// A user, or an access key of a user.

@@ -4,7 +4,7 @@ use super::target_of;
 use crate::names::Names;
 use crate::types::{Caller, NodeId, Result};
 use holdfast_meta_client::rules;
-use holdfast_objstore_proto::meta::{AccountId, Owner, QuotaOwner, Usage};
+use holdfast_objstore_proto::meta::{AccountId, Owner, QuotaOwner, Usage, VersionUsage};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Names {
@@ -31,5 +31,11 @@ impl Names {
             }
         }
         Ok(found.into_iter().collect())
+    }
+
+    /// It only explains the bucket's quota, so it is empty if the leader cannot tell.
+    pub async fn version_usage(&self) -> VersionUsage {
+        let s = self.tables.current_session();
+        s.meta.version_usage(self.tables.bucket.id).await.unwrap_or_default()
     }
 }

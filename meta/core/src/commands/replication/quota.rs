@@ -3,9 +3,9 @@
 use super::{Replica, points};
 use crate::state::fail::Done;
 use crate::state::feature::{Feature, Features};
-use crate::tracking::usage;
+use crate::tracking::{quota, usage};
 use crate::{KvRead, StateError, format_level};
-use holdfast_objstore_proto::meta::{Amount, MetaError, ProjectId};
+use holdfast_objstore_proto::meta::{Amount, Limits, MetaError, ProjectId};
 
 pub(super) struct Quota {
     /// The totals of the newest point, or of the base if that has more.
@@ -25,7 +25,8 @@ impl Quota {
         let base = points::point(kv, replica.bucket, replica.base)?.and_then(|point| point.contents);
         let account = usage::account(kv, replica.bucket, ProjectId::NONE)?;
         let (Some(shown), Some(base), Some(account)) = (shown, base, account) else { return Ok(None) };
-        let limits = account.usage.limits;
+        // A point's totals include its old versions, so they say nothing about a limit on the live files.
+        let limits = if quota::live_only::is_set(kv, replica.bucket)? { Limits::default() } else { account.usage.limits };
         let limit = Amount { bytes: limits.bytes.unwrap_or(u64::MAX), files: limits.files.unwrap_or(u64::MAX) };
         let used = account.usage.used.zip(account.usage.unlinked, u64::wrapping_sub);
         Ok(Some(Quota { present: shown.zip(base, u64::max), allowed: limit.zip(shown, u64::max), used }))

@@ -1,6 +1,6 @@
 //! Reads of usage and quotas.
 
-use super::{Account, account, directory_at, enclosing, is_counting, owners, project_of, project_of_key};
+use super::{Account, account, directory_at, enclosing, is_counting, live_only, owners, project_of, project_of_key};
 use crate::commands::bucket;
 use crate::files::dir;
 use crate::state::fail::{broken, split};
@@ -99,8 +99,11 @@ pub fn view_for(kv: &dyn KvRead, bucket: BucketId, target: &QuotaTarget, owner: 
         QuotaTarget::Project(project) => (*project, None),
         QuotaTarget::Inode(ino) => (project_of_inode(kv, *ino)?, None),
     };
+    let is_live_only = whole.usage.limits.is_set() && live_only::is_set(kv, bucket)?;
+    let usage = if is_live_only { live_only::version_usage(kv, bucket)?.limited_part(whole.usage) } else { whole.usage };
     if let QuotaTarget::Inode(ino) = target
         && whole.usage.limits.bytes.is_some()
+        && !is_live_only
     {
         let is_kept = |inode: &Inode| inode.bucket == bucket && inode.marks.has_versions && inode.nlink > 0;
         replaced_bytes = load::<Inode>(kv, &keys::inode(*ino))?.filter(is_kept).map(|inode| inode.size);
@@ -108,5 +111,5 @@ pub fn view_for(kv: &dyn KvRead, bucket: BucketId, target: &QuotaTarget, owner: 
     let directory = if project.is_none() { None } else { account(kv, bucket, project)?.map(|account| (project, account.usage)) };
     let owner = owner.filter(|_| whole.owners.is_some_and(|progress| progress.is_enforced()));
     let owners = owner.map(|owner| owners::view(kv, bucket, target, owner)).transpose()?;
-    Ok(QuotaView { bucket: whole.usage, directory, replaced_bytes, is_reaping: false, owners })
+    Ok(QuotaView { bucket: usage, directory, replaced_bytes, is_reaping: false, owners })
 }

@@ -88,6 +88,24 @@ fn check_capacity(kv: &dyn KvRead, bucket: BucketId, every_ns: TimeNs, keep_ns: 
     if counts.insert((bucket, every_ns), wanted).is_some_and(|old| old >= wanted) || wanted > SCHEDULED_SNAPSHOTS_MAX {
         return Ok(Ok(()));
     }
+    check_total(kv, &counts, wanted)
+}
+
+/// Whether the cluster has room for the schedules of a new bucket, each of which keeps this many snapshots.
+pub fn check_new_schedules(kv: &dyn KvRead, kept: &[u64]) -> Result<MetaResult<()>, StateError> {
+    let mut counts: BTreeMap<_, _> = schedules(kv)?.iter().map(|other| ((other.bucket, other.every_ns), other.count())).collect();
+    if counts.len() + kept.len() > SCHEDULES_MAX {
+        return Ok(Err(MetaError::Invalid(format!("a cluster has at most {SCHEDULES_MAX} schedules, and {} exist", counts.len()))));
+    }
+
+    let wanted = kept.iter().map(|count| SCHEDULED_SNAPSHOTS_MAX.min(*count)).sum::<u64>();
+    // No bucket has the id 0.
+    counts.insert((BucketId(0), 0), wanted);
+    if wanted == 0 { Ok(Ok(())) } else { check_total(kv, &counts, wanted) }
+}
+
+/// `counts` has the snapshots that each schedule keeps, and includes the `wanted` ones.
+fn check_total(kv: &dyn KvRead, counts: &BTreeMap<(BucketId, TimeNs), u64>, wanted: u64) -> Result<MetaResult<()>, StateError> {
     let mut others = counts.values().sum::<u64>() - wanted;
     for (_, value) in rows(kv, &[keys::SNAPSHOT], &[keys::SNAPSHOT + 1], usize::MAX)? {
         let snapshot: Snapshot = decode(&value)?;

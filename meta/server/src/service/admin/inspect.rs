@@ -4,8 +4,8 @@ use super::status::SessionStatus;
 use crate::service::Service;
 use crate::service::sessions::cause::Cause;
 use crate::service::sessions::session::Session;
-use holdfast_meta_client::Traffic;
 use holdfast_meta_client::locks::Lock;
+use holdfast_meta_client::{Busiest, Traffic};
 use holdfast_meta_core::read::{self, PathSearch};
 use holdfast_objstore_proto::cluster::TokenId;
 use holdfast_objstore_proto::meta::{MetaError, MetaResult, Name};
@@ -37,6 +37,7 @@ pub struct ClientStatus {
     pub calls_per_s: u64,
     /// Bytes per second. `None` if it does not report them.
     pub rate: Option<Traffic>,
+    pub busiest: Busiest,
 }
 
 /// A lock that a session holds, or has been waiting for.
@@ -98,7 +99,8 @@ impl Service {
                 is_ending: session.is_over(),
                 locks: self.core.locks.count(session.id),
                 calls_per_s: 0,
-                rate: report.map(|report| report.rate),
+                rate: report.as_ref().map(|report| report.rate),
+                busiest: report.map(|report| report.busiest.0).unwrap_or_default(),
                 session: status,
             })
         };
@@ -129,16 +131,17 @@ impl Service {
     /// Takes half a second.
     pub async fn clients_with_rates(&self) -> Vec<ClientStatus> {
         let sessions = self.all_sessions();
-        let count = |session: &Session| (session.calls(), session.events.traffic());
+        let count = |session: &Session| (session.calls(), session.events.traffic(), session.events.loads());
         let (before, started) = (BTreeMap::from_iter(sessions.iter().map(|(id, session)| (*id, count(session)))), Instant::now());
         futures::future::join(sleep(RATE_WINDOW), self.refresh_locks(RATE_WINDOW)).await;
         let (mut clients, elapsed) = (self.clients(), started.elapsed());
         for client in &mut clients {
             let Some((session, before)) = sessions.get(&client.session.id).zip(before.get(&client.session.id)) else { continue };
-            let (calls, traffic) = count(session);
+            let (calls, traffic, loads) = count(session);
             client.calls_per_s = ((calls - before.0) as f64 / elapsed.as_secs_f64()) as u64;
             if session.lease.is_none() {
                 client.rate = Some(traffic.rate_since(before.1, elapsed));
+                client.busiest = Busiest::between(&before.2, &loads, elapsed);
             }
         }
         clients

@@ -9,9 +9,11 @@ use crate::service::effects::Effect;
 use crate::service::sessions::session::Session;
 use holdfast_meta_client::QuotaWriters;
 use holdfast_meta_core::quota::{self, Account, Paths};
-use holdfast_meta_core::{KvRead, StateError, read};
+use holdfast_meta_core::{KvRead, StateError, format_level, read};
 use holdfast_objstore_base::detach::Detach;
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{AccountId, Command, MetaResult, Name, Owner, ProjectId, QuotaChange, QuotaTarget, QuotaView, Usage};
+use holdfast_objstore_proto::meta::{LIVE_ONLY_PATH, Limits, MetaError, QuotaBasis, VersionUsage};
 use holdfast_objstore_proto::{BucketId, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -49,7 +51,10 @@ pub struct Quota {
     pub bucket: Name,
     /// `/` for the whole bucket.
     pub path: String,
+    /// What counts towards the limits.
     pub usage: Usage,
+    /// Empty for a directory.
+    pub versions: VersionUsage,
     /// False while the files that existed before the quota are being counted.
     pub is_counted: bool,
 }
@@ -57,7 +62,12 @@ pub struct Quota {
 fn describe(kv: &dyn KvRead, paths: &mut Paths, name: Name, row: (BucketId, ProjectId, Account)) -> Result<Quota, StateError> {
     let (bucket, project, account) = row;
     let path = paths.of(kv, bucket, project, account.root)?;
-    Ok(Quota { bucket: name, path, usage: account.usage, is_counted: account.is_counted })
+    let versions = versions_in(kv, bucket, project)?;
+    Ok(Quota { bucket: name, path, usage: versions.limited_part(account.usage), versions, is_counted: account.is_counted })
+}
+
+fn versions_in(kv: &dyn KvRead, bucket: BucketId, project: ProjectId) -> Result<VersionUsage, StateError> {
+    if project.is_none() { quota::version_usage(kv, bucket) } else { Ok(VersionUsage::default()) }
 }
 
 impl Service {
@@ -66,6 +76,28 @@ impl Service {
     pub async fn set_quota(&self, bucket: &Name, path: Name, bytes: Option<u64>, files: Option<u64>) -> MetaResult<bool> {
         let bucket = self.core.bucket(bucket)?.id;
         self.change_if_counted(bucket, QuotaChange::Set { bucket, path, bytes, files }).await
+    }
+
+    /// The same for a whole bucket. It also chooses whether the limits count old versions.
+    pub async fn set_bucket_quota(&self, bucket: &Name, bytes: Option<u64>, files: Option<u64>, basis: QuotaBasis) -> MetaResult<bool> {
+        self.check_quota_basis()?;
+        let bucket = self.core.bucket(bucket)?.id;
+        self.change_if_counted(bucket, QuotaChange::SetBucket { bucket, bytes, files, basis }).await
+    }
+
+    /// Fails unless every voter knows [`QuotaChange::SetBucket`].
+    pub fn check_quota_basis(&self) -> MetaResult<()> {
+        if self.read(|kv| format_level(kv))? >= FormatLevel::V10 { Ok(()) } else { Err(MetaError::NeedsUpgrade) }
+    }
+
+    /// Sets exactly the limits that a promoted replica has received from its source.
+    pub async fn adopt_quota(&self, bucket: &Name, path: Name, limits: Limits) -> MetaResult<bool> {
+        let (bytes, files) = (limits.bytes.or(Some(0)), limits.files.or(Some(0)));
+        if path == LIVE_ONLY_PATH {
+            self.set_bucket_quota(bucket, bytes, files, QuotaBasis::LiveOnly).await
+        } else {
+            self.set_quota(bucket, path, bytes, files).await
+        }
     }
 
     pub(crate) async fn change_if_counted(&self, bucket: BucketId, change: QuotaChange) -> MetaResult<bool> {
@@ -91,14 +123,18 @@ impl Service {
     pub fn quotas(&self, bucket: Option<&Name>, max: usize) -> MetaResult<Vec<Quota>> {
         let only = bucket.map(|name| self.core.bucket(name)).transpose()?.map(|bucket| bucket.id);
         self.core.view_applied(|kv| {
-            let mut accounts = quota::accounts(kv, only)?;
-            accounts.retain(|(_, _, account)| account.usage.limits.is_set());
-            accounts.sort_by(|a, b| b.2.usage.fullness().total_cmp(&a.2.usage.fullness()));
+            let mut accounts = Vec::new();
+            for row @ (bucket, project, account) in quota::accounts(kv, only)? {
+                if account.usage.limits.is_set() {
+                    accounts.push((versions_in(kv, bucket, project)?.limited_part(account.usage).fullness(), row));
+                }
+            }
+            accounts.sort_by(|a, b| b.0.total_cmp(&a.0));
             accounts.truncate(max);
             let buckets = if accounts.is_empty() { Vec::new() } else { read::buckets(kv)?.unwrap_or_default() };
             let names: BTreeMap<_, _> = buckets.into_iter().filter(|b| !is_system_name(&b.name)).map(|b| (b.id, b.name)).collect();
             let mut paths = Paths::default();
-            let named = accounts.into_iter().filter_map(|row| Some(describe(kv, &mut paths, names.get(&row.0)?.clone(), row)));
+            let named = accounts.into_iter().filter_map(|(_, row)| Some(describe(kv, &mut paths, names.get(&row.0)?.clone(), row)));
             let mut quotas = named.collect::<Result<Vec<_>, _>>()?;
             quotas.sort_by(|a, b| (&a.bucket, &a.path).cmp(&(&b.bucket, &b.path)));
             Ok(Ok(quotas))

@@ -1,5 +1,6 @@
 //! Versions in trees: what precedes a client's command, and the steps of `holdfast versions list` and `purge`.
 
+mod copy;
 mod restore;
 
 use crate::service::Service;

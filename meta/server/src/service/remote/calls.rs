@@ -5,7 +5,7 @@ use crate::service::core::Core;
 use crate::service::sessions::session::Session;
 use holdfast_meta_client::remote::wire::{Answer, BATCH_MAX, Call, ExtentPage, PAGE_BYTES, Sequence, UPLOADS_MAX, WriteLimits};
 use holdfast_meta_client::{MapPart, Prefetched};
-use holdfast_meta_core::{events, read};
+use holdfast_meta_core::{events, quota, read};
 use holdfast_objstore_proto::caller::Actors;
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, Command, ListItem, ListPage, MetaError, MetaResult, Reply, actors_of};
 use holdfast_objstore_proto::stripe::INLINE_BYTES_MAX;
@@ -114,6 +114,7 @@ impl Core {
                 let (view, writers) = self.quota_window(s, bucket, &target, owner).await?;
                 Ok(Answer::QuotaWindow(view, view.owners, writers))
             }
+            Call::VersionUsage(bucket) => self.plain(s, |kv| quota::version_usage(kv, bucket).map(Ok)).map(Answer::VersionUsage),
             Call::Events(bucket, start) => Box::pin(self.events_for(s, bucket, start)).await.map(Answer::Events),
             Call::NotificationRules(bucket) => self.plain(s, |kv| events::rules(kv, bucket).map(Ok)).map(Answer::NotificationRules),
             Call::Uploads { bucket, prefix, after, max } => {

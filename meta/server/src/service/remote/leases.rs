@@ -12,16 +12,17 @@ use crate::service::admin::buckets::is_system_name;
 use crate::service::core::Core;
 use crate::service::sessions::cause::Cause;
 use crate::service::sessions::session::Session;
-use holdfast_meta_client::Glimpsed;
 use holdfast_meta_client::locks::LockOutcome;
 use holdfast_meta_client::losses::ContactAges;
 use holdfast_meta_client::remote::wire::{
     BATCH_MAX, Caching, Notice, Opened, PeerNews, REPORT_INTERVAL, Renewal, Report, SessionKey, SpaceNews, Tenure, Update,
 };
+use holdfast_meta_client::{Appended, Glimpsed};
 use holdfast_meta_core::lease::{Hold, Using};
 use holdfast_meta_core::{FENCED_EPOCH, incarnation, leased_sessions, lingering_mark, read};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::told::Told;
+use holdfast_objstore_proto::cluster::ClusterMap;
 use holdfast_objstore_proto::meta::{CacheScope, Command, MetaError, MetaResult, Reply, Request, SessionLease, SessionOwner};
 use holdfast_objstore_proto::scope::Scope;
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId};
@@ -63,8 +64,8 @@ pub(crate) struct Lease {
     pub(super) commands: Commands,
     /// The process that holds the session, once it has reached this leader. Every request replaces it, because an older relay hides it.
     pub caller: Mutex<Option<Arc<Caller>>>,
-    /// For a scoped token, [`Core::leased`] sets this before any request gets the session.
-    pub scope: OnceLock<Arc<Scope>>,
+    /// For a scoped token, [`Core::leased`] sets this before any request gets the session. [`Service::follow_scopes`] replaces it.
+    pub scope: Mutex<Option<Arc<Scope>>>,
     report: Mutex<Option<(Report, Instant)>>,
     /// The answer to the takeover that has succeeded.
     pub inherited: tokio::sync::OnceCell<holdfast_meta_client::takeover::Inherited>,
@@ -129,7 +130,8 @@ impl Lease {
     /// The host name is printed in logs and tables.
     pub(super) fn keep_report(&self, report: Report) {
         let host = report.host.chars().take(HOST_CHARS_MAX).map(|c| if c.is_ascii_graphic() { c } else { '?' }).collect();
-        *self.report.lock() = Some((Report { host, ..report }, Instant::now()));
+        let busiest = Appended(report.busiest.0.bounded());
+        *self.report.lock() = Some((Report { host, busiest, rate: report.rate, missing_osds: report.missing_osds }, Instant::now()));
     }
 
     /// The last report. Its rates are zero once it is old.
@@ -138,7 +140,7 @@ impl Lease {
         Some(if received.elapsed() < 3 * REPORT_INTERVAL {
             report
         } else {
-            Report { rate: Default::default(), missing_osds: Default::default(), ..report }
+            Report { rate: Default::default(), missing_osds: Default::default(), busiest: Default::default(), ..report }
         })
     }
 
@@ -160,6 +162,20 @@ impl Service {
     pub async fn evict_owners(&self, expelled: impl Fn(Peer) -> bool) {
         for (session, _) in self.core.all_leased().into_iter().filter(|(_, lease)| expelled(lease.peer())) {
             self.core.evict_in_background(session, Cause::new("its token or its node was removed"));
+        }
+    }
+
+    /// Gives each scoped session the scope that its token has in `map`, and evicts the mounts of buckets outside it.
+    /// Call it with every new map, in order.
+    pub fn follow_scopes(&self, map: &ClusterMap) {
+        for (session, lease) in self.core.all_leased() {
+            let Peer::Scoped(token) = lease.peer() else { continue };
+            let Some(scope) = map.scope_of(token) else { continue };
+
+            *lease.scope.lock() = Some(scope.clone());
+            if lease.bucket().is_some_and(|bucket| scope.lists(bucket) == Some(false)) {
+                self.core.evict_in_background(session, Cause::new("its bucket was removed from its token"));
+            }
         }
     }
 
@@ -210,9 +226,12 @@ impl Core {
         if session.epoch == FENCED_EPOCH {
             return Err(MetaError::Evicted);
         }
-        if let (Peer::Scoped(token), None) = (peer, lease.scope.get()) {
+        if let Peer::Scoped(token) = peer
+            && session.scope().is_none()
+        {
             let scope = self.scope_of(token)?;
-            lease.scope.get_or_init(|| scope);
+            // One that has arrived meanwhile may be newer.
+            lease.scope.lock().get_or_insert(scope);
         }
         *lease.caller.lock() = Some(Caller::current());
         Ok((session, lease))
@@ -248,7 +267,7 @@ impl Core {
                 recalls,
                 commands: Commands::default(),
                 caller: Mutex::default(),
-                scope: OnceLock::new(),
+                scope: Mutex::default(),
                 report: Mutex::default(),
                 inherited: Default::default(),
             };

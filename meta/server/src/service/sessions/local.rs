@@ -19,7 +19,7 @@ use holdfast_objstore_proto::caller::Actors;
 use holdfast_objstore_proto::events::{Gap, Page, Rule, Start};
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MetaError, MetaResult, Name, ObjectInfo, Owner, Protection, QuotaTarget,
-    QuotaView, Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
+    QuotaView, Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, VersionUsage, Xattrs,
 };
 use holdfast_objstore_proto::meta::{HistoryPage, MapPage, MapQuery, MovedChunks, UserQuery};
 use holdfast_objstore_proto::meta::{SizeQuery, SizeStep};
@@ -186,6 +186,9 @@ impl Meta for Local {
     }
     fn events(&self, bucket: BucketId, start: Start) -> BoxFuture<'_, MetaResult<Result<Page, Gap>>> {
         Box::pin(self.core.events_for(&self.session, bucket, start))
+    }
+    fn version_usage(&self, bucket: BucketId) -> BoxFuture<'_, MetaResult<VersionUsage>> {
+        Box::pin(async move { self.core.plain(&self.session, |kv| holdfast_meta_core::quota::version_usage(kv, bucket).map(Ok)) })
     }
     fn notification_rules(&self, bucket: BucketId) -> BoxFuture<'_, MetaResult<Vec<Rule>>> {
         Box::pin(async move { self.core.plain(&self.session, |kv| holdfast_meta_core::events::rules(kv, bucket).map(Ok)) })

@@ -229,6 +229,7 @@ impl Check<'_> {
             | Call::Quota { bucket, .. }
             | Call::QuotaWindow { bucket, .. }
             | Call::QuotaFor { bucket, .. }
+            | Call::VersionUsage(bucket)
             | Call::Version { bucket, .. }
             | Call::ListVersions { bucket, .. } => self.bucket(*bucket),
             Call::StripesLive(_) | Call::Locate(..) | Call::Events(..) | Call::NotificationRules(_) => require(false),
@@ -270,7 +271,7 @@ impl Core {
     }
 
     fn judge_session(&self, session: &Session, check: impl FnOnce(&Check<'_>) -> Verdict) -> MetaResult<MetaResult<()>> {
-        session.scope().map_or(Ok(Ok(())), |scope| self.judge(scope, session.id, check))
+        session.scope().map_or(Ok(Ok(())), |scope| self.judge(&scope, session.id, check))
     }
 
     /// A session that caches in all buckets would block all of them after a failover.

@@ -83,8 +83,8 @@ impl Session {
     }
 
     /// `None` for a session without limits.
-    pub(crate) fn scope(&self) -> Option<&Scope> {
-        self.lease.as_ref()?.scope.get().map(Arc::as_ref)
+    pub(crate) fn scope(&self) -> Option<Arc<Scope>> {
+        self.lease.as_ref()?.scope.lock().clone()
     }
 
     pub(crate) fn is_over(&self) -> bool {

@@ -336,6 +336,27 @@ async fn a_listing_waits_only_for_its_own_mount_and_a_restore_for_all() {
     assert!(!stopped.recalled().is_empty());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_user_copies_only_its_own_version_and_only_into_its_own_unnamed_file() {
+    let team = shared().await;
+    team.file("t/notes", OF_ALICE).await;
+    team.rest().await;
+    team.append("t/notes").await;
+    team.rest().await;
+    let before = team.tree();
+    let old = team.versions(ALICE, "t/notes", None).await.pop().unwrap();
+    assert_ne!(old.size, before["t/notes"].contents);
+
+    assert_eq!(team.copy(BOB, "t/notes", old.id, team.unnamed(BOB).await).await, Err(MetaError::NoSuchVersion));
+    for into in [team.unnamed(BOB).await, before["t/notes"].ino, before["t"].ino] {
+        assert!(matches!(team.copy(ALICE, "t/notes", old.id, into).await, Err(MetaError::Invalid(_))));
+    }
+
+    assert_eq!(team.copy(ALICE, "t/notes", old.id, team.unnamed(ALICE).await).await, Ok(old.size));
+    assert_eq!(team.tree(), before);
+    team.check();
+}
+
 /// The bucket's usage, and the number of its old versions.
 fn usage(team: &Team) -> (Amount, u64) {
     team.check();

@@ -62,6 +62,14 @@ impl Core {
     }
 
     async fn restore_page(self: &Arc<Self>, mut query: HistoryQuery<'_>, how: VersionRestore, origin: Origin) -> MetaResult<HistoryPage> {
+        if let RestoreTarget::Copy { version, into } = how.target {
+            // A dry run has passed no check for writing.
+            if how.is_dry_run {
+                return Err(MetaError::Invalid("a copy has no dry run".into()));
+            }
+            return Ok((vec![Box::pin(self.copy_version(&query, version, into)).await?], None));
+        }
+
         if query.cursor.key.is_empty() {
             self.complete_moves(query.bucket, query.path).await?;
             query.cursor.began = self.wall_time();

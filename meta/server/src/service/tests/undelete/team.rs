@@ -287,6 +287,19 @@ impl Team {
         entries
     }
 
+    /// `open` with `O_TMPFILE`.
+    pub async fn unnamed(&self, uid: u32) -> InodeId {
+        let ino = self.client.ids.inode().await.unwrap();
+        self.run(Command::CreateUnnamed { dir: self.root, ino, mode: 0o600, owner: Owner { uid, gid: uid } }).await;
+        ino
+    }
+
+    /// Returns the size of the copy.
+    pub async fn copy(&self, uid: u32, path: &str, version: VersionId, into: InodeId) -> MetaResult<u64> {
+        self.client.meta.history(self.query(uid, path, Some(how(RestoreTarget::Copy { version, into }, false)))).await?;
+        Ok(self.service.core.view(|kv| read::getattr(kv, into))?.size)
+    }
+
     /// One line for each entry, such as `Skipped team/file`.
     pub async fn restore(&self, uid: u32, path: &str, how: VersionRestore) -> Vec<String> {
         let entries = self.versions(uid, path, Some(how)).await;

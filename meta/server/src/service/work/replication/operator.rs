@@ -149,7 +149,7 @@ impl Service {
         let quotas = settings.unwrap_or_default().quotas;
         promotion.warnings.extend(self.adopt_owner_quotas(name, &quotas).await.err());
         for (path, limits) in quotas.into_iter().filter(|(path, _)| QuotaOwner::from_path(path).is_none()) {
-            let why = match self.set_quota(name, path.clone(), limits.bytes.or(Some(0)), limits.files.or(Some(0))).await {
+            let why = match self.adopt_quota(name, path.clone(), limits).await {
                 Ok(true) => continue,
                 Ok(false) => "the bucket is still being counted".into(),
                 Err(error) => error.to_string(),

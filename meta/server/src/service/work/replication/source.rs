@@ -11,7 +11,7 @@ use holdfast_meta_core::snapshot::Snapshot;
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::gather::slice;
-use holdfast_objstore_proto::meta::{Bucket, MetaError, MetaResult, Name};
+use holdfast_objstore_proto::meta::{Bucket, LIVE_ONLY_PATH, MetaError, MetaResult, Name, QuotaBasis};
 use holdfast_objstore_proto::replication::{BucketSettings, Offer, PAGE_RECORDS_MAX, Patch, PointId, ReplicationChange};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{BucketId, InodeId};
@@ -131,10 +131,12 @@ impl Service {
         if let Some(shown) = self.read(|kv| replication::shown(kv, bucket.id))? {
             return self.ctx.view(|kv| replication::received_settings(kv, &shown.snapshot));
         }
-        let quotas = self.quotas(Some(&bucket.name), usize::MAX)?.into_iter();
-        let quotas = quotas.map(|quota| (Name::from(quota.path.trim_start_matches('/').to_string()), quota.usage.limits));
+        let quotas = self.quotas(Some(&bucket.name), usize::MAX)?;
+        let live_only = quotas.iter().find(|quota| quota.versions.basis == QuotaBasis::LiveOnly);
+        let live_only = live_only.map(|quota| (Name::from_static(LIVE_ONLY_PATH), quota.usage.limits));
+        let quotas = quotas.into_iter().map(|quota| (Name::from(quota.path.trim_start_matches('/').to_string()), quota.usage.limits));
         let owners = self.owner_limits(&bucket.name)?.into_iter().map(|(owner, limits)| (owner.to_path(), limits));
-        let quotas = quotas.chain(owners).collect();
+        let quotas = quotas.chain(live_only).chain(owners).collect();
         Ok(BucketSettings { quotas, ..self.ctx.view(|kv| replication::own_settings(kv, bucket.id))? })
     }
 }
