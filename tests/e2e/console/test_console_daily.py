@@ -11,7 +11,7 @@ import pytest
 from cluster import HOLDFAST, run, wait_for
 from support.console_files import Bucket, write
 from support.console_page import Page, Relay, console_url, link, look
-from support.s3.access import command, create_key, gateway
+from support.s3.access import client, command, create_key, gateway, policy_key
 from support.tiers import IS_ROOT
 
 pytestmark = pytest.mark.full
@@ -105,6 +105,30 @@ def test_the_sizes_of_a_folder_are_those_of_the_command(c, page):
     assert page.text("dialog tbody").split() == ["0", "(root)", "2.0", "KiB", "1", "0", "B", "7001", "100", "B", "1", "0", "B"]
     assert [row["uid"] for row in json.loads(run_shown_command(page, c, "--json"))["rows"]] == [0, 7001]
     look(page, "sizes-by-owner")
+
+
+def test_versions_name_their_callers_to_administrators_and_to_keys_that_may_read(c, page):
+    def shown():
+        page.go("files", "who")
+        page.click("Deleted files", "Versions of <b>file")
+        page.sees("current", "dialog")
+        return re.findall(r"^by (.*)", page.evaluate("front().innerText"), re.M)
+
+    root = c.s3()
+    root.create_bucket(Bucket="who")
+    root.put_bucket_versioning(Bucket="who", VersioningConfiguration={"Status": "Enabled"})
+    writer = create_key(c, "--bucket", "who")
+    root.put_object(Bucket="who", Key="<b>file", Body=b"text")
+    client(c, writer).delete_object(Bucket="who", Key="<b>file")
+
+    page.visit(link(c))
+    assert shown() == [f"key {writer[0]}", f"key {c.keys[0]}"]
+    look(page, "callers")
+
+    lister = policy_key(c, ("Allow ListBucket ListBucketVersions", "who"))
+    for key, expected in [(writer, [writer[0], c.keys[0]]), (lister, [])]:
+        assert not page.sign_in(c.console, key)
+        assert shown() == expected
 
 
 @pytest.mark.root

@@ -40,11 +40,13 @@ async function undelete(deletion) {
 export async function showVersions({ bucket, key }, rights) {
   const list = table(["Saved|grow", "Size|number", ""]);
   let page = await listVersions(bucket, { prefix: key });
+  const callers = await (await import("./callers.js")).callersOf(bucket, key);
   const [latest] = page.versions;
   let isRestored = false;
   /** @param {Version} version */
   const row = (version) => {
-    const saved = h("span", "", dateOf(version.modified), " ", version.isLatest && h("span", "tag", "current"));
+    const by = version.id in callers && h("small", "", "by ", h("bdi", "", printable(callers[version.id])));
+    const saved = h("div", "", h("span", "", dateOf(version.modified), " ", version.isLatest && h("span", "tag", "current")), by);
     if (version.isDeletion) return [saved, "deleted", ""];
     const bringBack = async () => {
       await restore(version, latest);
