@@ -175,6 +175,8 @@ def metrics_page(exported: str) -> str:
         # A histogram has no samples before its first operation. It has the labels of the error counter beside it.
         labelled = name.replace("_duration_seconds", "_errors_total")
         samples = re.findall(rf"^{labelled}\{{(.*)}}", exported, re.M) + ['op="'] * (kind == "histogram")
+        # These have no samples before the first request.
+        samples += ['bucket="'] * family.startswith(("holdfast_s3_bucket_", "holdfast_vfs_bucket_"))
         labels = sorted({label for found in samples for label in re.findall(r'(\w+)="', found)})
         description = description.strip(" .")
         row = [f"`{name}`", kind, ", ".join(f"`{label}`" for label in labels), description[0].upper() + description[1:]]

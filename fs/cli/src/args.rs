@@ -95,7 +95,7 @@ pub enum Command {
     Mount(Box<Mount>),
     /// Show the health, space, nodes, OSDs and buckets of a running cluster
     Status(Status),
-    /// Watch the operations, latencies, busiest files and clients of a process
+    /// Watch the operations, latencies and busiest files of a process. A node adds the cluster's busiest users, keys, buckets and clients
     Top(Top),
     /// Print a link that signs a browser in to the console
     Console(Console),

@@ -135,6 +135,7 @@ def test_forming_and_monitoring_several_hosts(work):
                 build.kill()
 
         assert "laptop" in hosts.reader("b").shell(blocks("secure/tokens.md", "Create a token", "sh"))
+        assert "now allows home, lab" in hosts.reader("b").shell(blocks("secure/tokens.md", "Change a token's buckets", "sh"))
         asking = blocks("deploy/by-hand.md", "Upgrade several hosts", "sh")
         assert "can stop" in hosts.reader("a").shell(asking)
 

@@ -35,6 +35,8 @@ BUCKET_CHANGES = [
     "snapshot schedule {b}-data --every 1y --keep 2y", "snapshot schedule {b}-data --every 1y --remove",
     "quota remove {b}-data", "quota set {b}-data --bytes {n}G", "bucket clone {b}-data {b}-tree{n} --shape tree",
     "token create new{n} --client --bucket {b}-data", "cluster token --client --bucket k8s-data,{b}-data --expires 1h",
+    "bucket create {b}-team{n} --group 2000 --quota 1G --keep-versions 1d", "quota set {b}-data --bytes {n}G --live-only",
+    "token set {{b}_token} --add-bucket {b}-new{n}",
     "token revoke {{b}_token}", "bucket set {b}-data --keep-events {n}d",
     "bucket set {b}-data --keep-versions {n}d --yes", "versions restore {b}-data:/", "versions purge {b}-data:/ --yes",
     "versions restore {b}-data:/ --last", "quota set {b}-data --user 1001 --bytes {n}G",

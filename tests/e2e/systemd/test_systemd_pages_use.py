@@ -30,6 +30,7 @@ def a(site: Site) -> Machine:
 
 def test_quotas(a: Machine) -> None:
     a.compare(BUCKETS, "Set a quota", "Change or remove a quota", "Limit users and groups", "See your own usage")
+    assert "(live only)" in a.follow(BUCKETS, "Leave versions out of a quota")
     assert "teams/ml" not in a("holdfast quota list")
 
 

@@ -136,6 +136,7 @@ fn document(json: &Value, dirs: &[PathBuf], clients: Vec<api::Client>, rates: Ra
     };
     let bucket = |b: api::Bucket| {
         json!({ "name": b.name, "code": b.code, "shape": b.shape, "bytes": b.bytes, "files": b.files, "quota": b.quota,
+                "versions": b.versions,
                 "marks": b.marks })
     };
     let quota = |q: &api::Quota| json!({ "bucket": q.bucket, "bytes": q.bytes, "files": q.files, "quota": q.quota });

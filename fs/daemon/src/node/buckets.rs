@@ -278,6 +278,9 @@ pub(super) fn describe_all(meta: &holdfast_meta_server::Status, leader: Option<&
 fn describe(bucket: &Bucket, is_used: bool, leader: Option<&Service>) -> api::Bucket {
     let usage = leader.and_then(|service| service.usage(bucket.id));
     let basis = || leader.and_then(|service| service.read(|kv| quota::version_usage(kv, bucket.id)).ok()).unwrap_or_default().basis;
+    let limits = usage.filter(|usage| usage.limits.is_set()).and_then(|usage| api::Limits::of(usage.limits, basis()));
+    let left_out = leader.filter(|_| limits.is_some_and(|limits| limits.live_only()));
+
     api::Bucket {
         name: text(&bucket.name),
         code: bucket.code.to_string(),
@@ -285,7 +288,8 @@ fn describe(bucket: &Bucket, is_used: bool, leader: Option<&Service>) -> api::Bu
         empty: !is_used,
         bytes: usage.map(|usage| usage.used.bytes),
         files: usage.map(|usage| usage.used.files),
-        quota: usage.filter(|usage| usage.limits.is_set()).and_then(|usage| api::Limits::of(usage.limits, basis())),
+        quota: limits,
+        versions: left_out.and_then(|service| super::versions::kept(service, bucket)),
         marks: leader.map_or(Vec::new(), |service| super::bucket_rules::marks(service, bucket)),
         ..Default::default()
     }

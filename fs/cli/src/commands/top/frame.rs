@@ -71,28 +71,31 @@ impl Frame {
 
     /// With at most `operations` rows of operations, and `others` rows in each further table.
     pub fn render(&self, operations: usize, others: usize) -> String {
+        self.render_without(0, operations, others)
+    }
+
+    /// Leaves out the table of buckets, and with `omitted` = 2 also that of callers.
+    fn render_without(&self, omitted: usize, operations: usize, others: usize) -> String {
         let mut shown = Vec::from_iter(self.operations.iter().take(operations).cloned());
         shown.sort_by_key(|(layer, _)| *layer);
         let head = ["LAYER", "OPERATION", ">OPS/S", ">ERRORS", ">MEAN", ">P50 <=", ">P99 <="];
         let mut tables = vec![self.summary.clone(), render(&head, shown.into_iter().map(|(_, row)| row))];
+
         let file_head = [">READ", ">WRITTEN", "PROGRAM", "FILE"];
         let client_head = [">READ", ">WRITTEN", ">CALLS/S", "SESSION", "KIND", "HOST", "BUCKET"];
-        for (head, rows) in [
-            (&busiest::CALLER_HEAD[..], &self.callers),
-            (&busiest::BUCKET_HEAD[..], &self.buckets),
-            (&file_head[..], &self.files),
-            (&client_head[..], &self.clients),
-            (&Contended::HEAD[..], &self.contended),
-        ] {
+        let optional = [(&busiest::CALLER_HEAD[..], &self.callers), (&busiest::BUCKET_HEAD[..], &self.buckets)];
+        let always = [(&file_head[..], &self.files), (&client_head[..], &self.clients), (&Contended::HEAD[..], &self.contended)];
+        for (head, rows) in optional.into_iter().take(2 - omitted).chain(always) {
             tables.extend((!rows.is_empty()).then(|| render(head, rows.iter().take(others).cloned())));
         }
         tables.join("\n")
     }
 
-    /// As many rows as fit on a screen of this height.
+    /// As many tables, and then as many rows, as fit on a screen of this height.
     pub fn fit(&self, height: usize) -> String {
-        let mut fitting = (1..=height).rev().map(|rows| self.render(2 * rows, rows));
-        fitting.find(|frame| frame.lines().count() <= height).unwrap_or_else(|| self.render(1, 1))
+        let layouts = (0..=2).flat_map(|omitted| (1..=height).rev().map(move |rows| (omitted, rows)));
+        let mut frames = layouts.map(|(omitted, rows)| self.render_without(omitted, 2 * rows, rows));
+        frames.find(|frame| frame.lines().count() <= height).unwrap_or_else(|| self.render_without(2, 1, 1))
     }
 }
 

@@ -26,7 +26,8 @@
 /** @typedef {{severity: string, text: string, details: string[]}} Cause */
 /** @typedef {{hosts: number, disks: number}} Tolerance */
 /** @typedef {{ended_ns: number, stripes: number, faults: number}} Scrub */
-/** @typedef {{bytes: ?number, files: ?number, quota: ?{bytes: ?number, files: ?number}}} Usage */
+/** @typedef {{bytes: ?number, files: ?number}} Amount */
+/** @typedef {Amount & {quota: ?(Amount & {live_only?: boolean}), versions?: ?Amount, path?: string}} Usage */
 /** @typedef {Record<"session" | "kind" | "host" | "bucket", ?string> & Record<"calls_per_s" | `${"read" | "written"}_bytes_per_s`, ?number>} Client */
 /** @typedef {Record<"walked" | "walk_total" | "queued" | "queued_bytes" | "repaired_bytes" | "rate_bytes_s" | "waiting" | "lost", number>} Counts */
 /** @typedef {Counts & {state: string, eta_s: ?number}} Repair */
@@ -236,9 +237,14 @@ function drawProtection({ snapshots, backups, scrub, now_ns: now }) {
 
 // The cells for the usage and the quota of a bucket or a directory. The bar shows the limit that is nearer.
 /** @type {(usage: Usage) => [?string, ?number, ?string, Node | string]} */
-export function usageCells({ bytes: used, files, quota }) {
+export function usageCells({ bytes: used, files, quota, versions, path }) {
   const limits = [quota?.bytes && bytes(quota.bytes), quota?.files && counted(quota.files, "file")].filter(Boolean);
-  const fill = Math.max(quota?.bytes ? (used ?? 0) / quota.bytes : 0, quota?.files ? (files ?? 0) / quota.files : 0);
+  if (quota?.live_only) limits.push("live only");
+
+  // A bucket's usage includes the versions that its quota leaves out. The row of a quota, which has a path, does not.
+  const outside = quota?.live_only && path === undefined ? versions : null;
+  const [liveBytes, liveFiles] = [(used ?? 0) - (outside?.bytes ?? 0), (files ?? 0) - (outside?.files ?? 0)];
+  const fill = Math.max(quota?.bytes ? liveBytes / quota.bytes : 0, quota?.files ? liveFiles / quota.files : 0);
   return [used === null ? null : bytes(used), files, limits.join(", ") || null, limits.length ? bar(fill, 1, true) : ""];
 }
 
