@@ -34,7 +34,7 @@ fn main() -> std::io::Result<()> {
     }
     config.field_attribute(format!(".{API}.Bucket.marks"), r#"#[serde(skip_serializing_if = "Vec::is_empty")]"#);
     // An older `key create --import` refuses these fields, so only the keys that need them have them.
-    for field in ["Key.expires_ns", "Key.last_used_ns"] {
+    for field in ["Key.link", "Key.expires_ns", "Key.last_used_ns"] {
         config.field_attribute(format!(".{API}.{field}"), r#"#[serde(skip_serializing_if = "Option::is_none")]"#);
     }
     config.field_attribute(format!(".{API}.Key.disabled"), r#"#[serde(skip_serializing_if = "std::ops::Not::not")]"#);

@@ -51,7 +51,7 @@ pub use data_dir::{DataDir, Of, OfMount, Target, announce_cluster, local};
 pub use disk::AdminOsd;
 pub use help::{UsageError, parse};
 pub use holdfast_fs_daemon::settings::duration;
-pub use key::{Key, SetKey, ValidityFlags};
+pub use key::{Key, SetKey, ShareFolder, ValidityFlags};
 pub use meta::{AdminMeta, Dump};
 pub use mount::Mount;
 pub use observe::{Clients, Evict, Status, Top};

@@ -40,7 +40,8 @@ pub use sessions::session::{FENCED_EPOCH, SERVICE_EPOCH, SERVICE_SESSION, leased
 pub use sessions::touch::{Touch, TouchKind, touches};
 pub use sessions::trace::{Traversal, traced};
 pub use settings::access_keys::{
-    access_key, access_key_in_row, access_keys, access_keys_for, key_last_used, key_policy, key_rows, key_validity, whole_key,
+    access_key, access_key_in_row, access_keys, access_keys_for, key_last_used, key_policy, key_rows, key_validities, key_validity,
+    whole_key,
 };
 pub use settings::cluster::{cluster_map, cluster_secrets};
 pub use settings::codes::{AutomaticCodes, AutomaticHome, automatic_codes, automatic_home, changeable_home_code};

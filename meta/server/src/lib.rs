@@ -37,6 +37,7 @@ pub use service::{
     Release, RepackStatus, Replica, RestoreAction, RestoreCounts, RestorePlan, Room, Service, SessionStatus, SnapshotRestore,
     SnapshotStatus, SnapshotStore, Snapshots, Status, StripeReaper, Turn,
 };
+pub use service::{FoundFolder, PrivateFiles};
 pub use service::{LocalCopies, SnapshotBucket};
 pub use service::{Promotion, ReplicaStatus, Source, Sources, replication_wire};
 pub use state::StateConfig;

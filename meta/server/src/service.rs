@@ -29,6 +29,7 @@ pub use admin::copies::{LocalCopies, SnapshotBucket};
 pub use admin::diff::{DiffPage, Difference, DifferenceKind};
 pub use admin::info::{CodeUse, OsdUse, PathInfo};
 pub use admin::inspect::{ClientStatus, Location, LockStatus, RecallStatus, Release};
+pub use admin::links::{FoundFolder, PrivateFiles};
 pub use admin::protection::Protection;
 pub use admin::quota::Quota;
 pub use admin::restore::{RestoreAction, RestoreCounts, RestorePlan, SnapshotRestore};

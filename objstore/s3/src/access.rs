@@ -16,7 +16,7 @@ use crate::policy::context::Context;
 use crate::policy::{Action, Policy, ResourceType, Sender, Verdict, minio};
 use crate::sts::web_identity::SignedIn;
 use holdfast_objstore_base::dump::hex;
-use holdfast_objstore_proto::access::{AccessKey, DEFAULT_UMASK, Dialect, KeyValidity, Permissions};
+use holdfast_objstore_proto::access::{AccessKey, DEFAULT_UMASK, Dialect, KeyValidity, Permissions, SharedFolder};
 use holdfast_objstore_proto::caller::{ACTOR_NAME_BYTES_MAX, Actor};
 use holdfast_objstore_proto::meta::{Command, Owner};
 use hyper::http::Extensions;
@@ -65,6 +65,11 @@ impl Caller {
     /// `None` for the root key and for an anonymous caller. A temporary key has its parent's.
     pub(crate) fn stored_record(&self) -> Option<&KeyRecord> {
         self.0.as_ref().filter(|key| !key.is_root).map(|key| &*key.record)
+    }
+
+    /// The folder, if the key is that of a link.
+    pub(crate) fn link(&self) -> Option<&SharedFolder> {
+        self.validity()?.link.as_ref()
     }
 
     pub(crate) fn validity(&self) -> Option<&KeyValidity> {

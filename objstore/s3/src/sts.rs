@@ -124,6 +124,9 @@ impl AssumeRole {
         let Some(parent_id) = parent.access_key().filter(|_| !parent.is_temporary()) else {
             return Err(s3_error!(AccessDenied, "A temporary key cannot issue another one."));
         };
+        if parent.link().is_some() {
+            return Err(s3_error!(AccessDenied, "This key is that of a link to a folder. Open the link instead."));
+        }
         self.0.check_policy(parent)?;
 
         let ((id, secret), expires_s) = (token::generate_pair(), parent.end_of_session(self.0.seconds));

@@ -80,6 +80,9 @@ def test_buckets(work):
         for heading in ["Clone a bucket", "Rename a bucket", "Delete a bucket", "Watch a clone or a deletion"]:
             reader.follow("use/buckets.md", heading)
         assert "/_console/#link=" in reader.follow("use/console.md", "Open it")
+        for heading in ["Create a link", "Accept uploads"]:
+            assert "/_console/shared.html#" in reader.follow("use/share-a-folder.md", heading)
+        assert "deleted the key" in reader.follow("use/share-a-folder.md", "End a link")
         reader.follow("operate/monitor.md", "Find out where a file is stored")
         reader.follow("operate/space.md", "See what takes the space", figures_vary=True)
         assert "2+1" in reader.follow("use/buckets.md", "Create a bucket")

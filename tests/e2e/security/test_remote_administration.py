@@ -53,6 +53,7 @@ COMMANDS = [
         "bucket clone web-data k8s-taken{n}", "bucket rename k8s-taken{n} web-taken{n}", "bucket rename web-taken{n} k8s-taken{n}",
         "bucket set k8s-data --code 2+1 --yes", "key create new{n} --bucket k8s-data",
         "key create brief{n} --expires 1d", "key set old{n} --disable", "key set old{n} --read-only", "key delete old{n}",
+        "key share k8s-data:/ --expires 7d --url https://example.com --yes",
         "token create all{n} --client", "token create all{n} --client --read-only", "token revoke {admin_token}",
         "cluster set --code 2+1", "cluster set --rebuild-after {n}h", "cluster set --repair-share {n}", "cluster voters 3",
         "cluster export --with-secrets", "cluster import {work}/settings.json", "cluster set --new-buckets tree --disks-encrypted",

@@ -123,6 +123,12 @@ def test_signing_in(a: Machine) -> None:
     assert "SessionToken" in a(variables + sign_in)
 
 
+def test_links_to_folders(a: Machine) -> None:
+    for heading in ["Create a link", "Accept uploads"]:
+        assert "/_console/shared.html#" in a.follow("use/share-a-folder.md", heading)
+    assert "deleted the key" in a.follow("use/share-a-folder.md", "End a link")
+
+
 def test_the_console_the_metrics_and_other_settings(a: Machine) -> None:
     assert "/_console/#link=" in a.follow("use/console.md", "Open it")
     a.compare(MONITOR, "Find out where a file is stored")

@@ -19,7 +19,7 @@ pub struct Console {
     pub data: DataDir,
 }
 
-fn origin(text: &str) -> Result<String, String> {
+pub(super) fn origin(text: &str) -> Result<String, String> {
     let text = text.trim().trim_end_matches('/').trim_end_matches("/_console").to_ascii_lowercase();
     let host = text.strip_prefix("https://").or(text.strip_prefix("http://")).unwrap_or_default();
     if host.is_empty() || !host.chars().all(|c| c.is_alphanumeric() || "-_.:[]".contains(c)) {

@@ -1,9 +1,10 @@
 //! The arguments of `holdfast key`.
 
 use super::expiry::{Expiry, expiry};
-use super::{DataDir, Of, Removal};
+use super::{DataDir, Of, OfMount, Removal};
 use clap::{ArgGroup, Args, Subcommand};
 use holdfast_fs_daemon::api::CreateKeyRequest;
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 #[derive(Subcommand)]
@@ -39,6 +40,11 @@ pub enum Key {
         after_help = "Examples:\n  holdfast key set reports --read-write --bucket home --data ./data\n  holdfast key set alice --disable --data ./data\n  holdfast key set alice --new-secret --data ./data > alice.credentials\n  holdfast key set --root --new-secret --data ./data"
     )]
     Set(Box<SetKey>),
+    /// Print a link that opens one folder in a browser until it expires. `key delete` ends it sooner
+    #[command(
+        after_help = "Examples:\n  holdfast key share /srv/files/reports --expires 7d --url https://console.example.com\n  holdfast key share home:/inbox --expires 30d --url https://console.example.com \\\n    --upload --uid 1000 --data ./data"
+    )]
+    Share(Box<ShareFolder>),
     /// List the created keys with their expiry and last use, without their secrets. The root key is in the credentials file
     #[command(after_help = "Example:\n  holdfast key list --data ./data")]
     List {
@@ -99,6 +105,58 @@ pub struct SetKey {
     pub json: bool,
     #[command(flatten)]
     pub of: Of,
+}
+
+#[derive(Args)]
+pub struct ShareFolder {
+    /// A folder on a mount, or BUCKET:/PATH
+    pub path: PathBuf,
+    /// PATH starts at the root of this bucket
+    #[arg(long, value_name = "NAME", value_parser = super::snapshot::bucket)]
+    pub bucket: Option<String>,
+    /// How long the link works, or until when in UTC
+    #[arg(long, value_name = "DURATION|DATE", value_parser = expiry)]
+    pub expires: Expiry,
+    /// The address at which the receiver's browser reaches the console
+    #[arg(long, value_name = "URL", value_parser = secure_origin)]
+    pub url: String,
+    /// A label for `key list` and `key delete` [default: the folder's path]
+    #[arg(long, value_name = "TEXT")]
+    pub name: Option<String>,
+    /// Also accept new files. An upload replaces nothing
+    #[arg(long, requires = "uid")]
+    pub upload: bool,
+    /// The numeric owner of uploaded files, whose quota applies
+    #[arg(long, value_name = "ID", requires = "upload", value_parser = numeric_id)]
+    pub uid: Option<u32>,
+    /// The numeric group of uploaded files [default: the folder's group]
+    #[arg(long, value_name = "ID", requires = "upload", value_parser = numeric_id)]
+    pub gid: Option<u32>,
+    /// The umask for uploaded files and their new directories [default: 022]
+    #[arg(long, value_name = "OCTAL", requires = "upload", value_parser = umask)]
+    pub umask: Option<u32>,
+    /// Share the folder even if some of its files are private on a mount
+    #[arg(long)]
+    pub yes: bool,
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
+    #[command(flatten)]
+    pub of: OfMount,
+}
+
+/// A browser lets only such a page sign its requests.
+fn secure_origin(text: &str) -> Result<String, String> {
+    let url = super::console::origin(text)?;
+    let Some(host) = url.strip_prefix("http://") else { return Ok(url) };
+
+    let name = host.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')).map_or(host, |(name, _)| name);
+    let is_loopback = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
+    if is_loopback || name.rsplit('.').next() == Some("localhost") {
+        Ok(url)
+    } else {
+        Err("a link needs HTTPS, unless its host is localhost".into())
+    }
 }
 
 /// A right that `key set` does not name stays, so the defaults of `key create` do not apply.

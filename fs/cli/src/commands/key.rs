@@ -1,6 +1,7 @@
 //! `holdfast key …`: creates, lists, changes and deletes S3 access keys.
 
 mod file;
+mod share;
 
 use super::token::make_output_private;
 use crate::args::{Key, SetKey, ValidityFlags};
@@ -52,6 +53,7 @@ pub async fn run(command: Key) -> anyhow::Result<()> {
             note_missing_buckets(&mut client, &key).await;
         }
         Key::Set(flags) => set(*flags).await?,
+        Key::Share(flags) => share::run(*flags).await?,
         Key::List { data, json } => {
             let keys = data.connect().await?.call(api::ListKeysRequest {}).await?.keys;
             if json { print_json(&keys)? } else { print_table(keys) }
@@ -196,15 +198,18 @@ fn print_table(keys: Vec<api::Key>) {
 
 fn table_row(key: api::Key) -> Vec<String> {
     let access = match (key.read_only, &key.policy) {
+        (true, _) if key.link.is_some() => "link",
+        (false, _) if key.link.is_some() => "upload-link",
         (true, _) => "read-only",
         (false, Some(_)) => "policy",
         (false, None) => "read-write",
     };
-    let buckets = match &key.buckets {
+    let buckets = match (&key.link, &key.buckets) {
+        (Some(link), _) => format!("{}/{}", link.bucket, link.prefix),
         _ if key.policy.is_some() => "(policy)".into(),
-        None => "*".into(),
-        Some(buckets) if buckets.names.is_empty() => "-".into(),
-        Some(buckets) => buckets.names.join(","),
+        (_, None) => "*".into(),
+        (_, Some(buckets)) if buckets.names.is_empty() => "-".into(),
+        (_, Some(buckets)) => buckets.names.join(","),
     };
 
     let state = state(&key).into();

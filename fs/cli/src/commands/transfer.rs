@@ -22,7 +22,8 @@ pub async fn export(mut client: Client, with_secrets: bool) -> anyhow::Result<()
     } else {
         client.call(api::ListKeysRequest {}).await?
     };
-    let mut keys: Vec<KeyEntry> = keys.keys.into_iter().map(KeyEntry::of).collect::<Result<_, _>>()?;
+    // A link names a directory of this cluster.
+    let mut keys: Vec<KeyEntry> = keys.keys.into_iter().filter(|key| key.link.is_none()).map(KeyEntry::of).collect::<Result<_, _>>()?;
     keys.sort_by(|a, b| a.access_key.cmp(&b.access_key));
     let (new_buckets, mut buckets) = (Some(client.call(api::GetS3SettingsRequest {}).await?.new_buckets), Vec::new());
     for api::Bucket { name, .. } in client.call(api::ListBucketsRequest {}).await?.buckets {

@@ -10,7 +10,7 @@ use crate::frontends::mount::added::{Added, MountCommand};
 use crate::frontends::mount::{self, Mount};
 use crate::node::buckets::{self, DescribeBucket, DescribeBuckets};
 use crate::node::call::{Need, call};
-use crate::node::keys::{permissions, validity};
+use crate::node::keys::{links, permissions, validity};
 use crate::node::member::tokens;
 use crate::node::{osds, setting, status};
 use crate::storage::cache::{self, CacheCommand};
@@ -262,6 +262,25 @@ async fn list_keys(_: api::ListKeysRequest, process: &Process) -> Result<api::Li
 call!(api::DeleteKeyRequest, Process, delete_key, |_| Need::Full.changing("delete an S3 key"), subject = key_id);
 async fn delete_key(r: api::DeleteKeyRequest, process: &Process) -> Result<api::Key> {
     Ok(process.cluster()?.keyring.delete(r.key.trim()).await?)
+}
+
+call!(api::PlanFolderLinkRequest, Process, plan_link, |_| Need::Full.reading());
+async fn plan_link(r: api::PlanFolderLinkRequest, process: &Process) -> Result<api::FolderLinkPlan> {
+    process.cluster()?.keyring.plan_link(r).await
+}
+
+call!(
+    api::CreateFolderLinkRequest,
+    Process,
+    create_link,
+    |r| {
+        links::check(r)?;
+        Need::Full.changing(format!("create a link to a folder with {}", json!(r)))
+    },
+    subject = key_id
+);
+async fn create_link(r: api::CreateFolderLinkRequest, process: &Process) -> Result<api::Key> {
+    Ok(process.cluster()?.keyring.create_link(r).await?)
 }
 
 fn key_id(key: &api::Key) -> String {

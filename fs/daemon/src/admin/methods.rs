@@ -8,7 +8,7 @@ use crate::api::{self, Kind, Result};
 use crate::frontends::mount::added::MountCommand;
 use crate::node::call::{Call, Metadata, Need, On, Place, Policy};
 use crate::node::forward::Answerer;
-use crate::node::keys::{copies, root, table, uses, withheld};
+use crate::node::keys::{copies, links, root, table, uses, withheld};
 use crate::node::{LocalNode, buckets, failover, member, osds, rates, replicas, s3_settings, setting, status, topology, webhooks};
 use crate::storage::cache::CacheCommand;
 use holdfast_objstore_base::BoxFuture;
@@ -68,6 +68,7 @@ pub static UNPUBLISHED: &[Method] = methods! {
     failover::CheckFollowing, failover::CheckPromotions, failover::FinishPromotion, copies::GetCopiedKeys, copies::DropCopiedKeys,
     table::GetWholeKeys, table::ReplaceWholeKey, uses::NoteKeyUses, withheld::NoteWithheldKeys,
     table::GetChangeableKeys, table::ReplaceStoredKey, root::FollowRootKey,
+    links::FindFolder, links::CountPrivateFiles,
     table::ListStoredKeys, table::StoreKey, table::DeleteStoredKey,
     status::encryption::ReportEncryption,
     table::GetKeyRows, table::StoreKeyWithPolicy, s3_settings::IsBucketConfigured,

@@ -2,6 +2,7 @@
 //!
 //! On a member of a networked cluster, the metadata has threads of its own (`member`).
 
+use super::keys::links;
 use super::{LocalNode, upkeep};
 use crate::thread::{Helpers, Thread};
 use anyhow::anyhow;
@@ -65,6 +66,7 @@ async fn run(opened: Opened, tell: oneshot::Sender<Opened>, mut stopped: watch::
         // A closed channel means that the process is on its way out too.
         _ = stopped.wait_for(|s| *s) => {}
         _ = futures::future::join5(upkeep::watch(&node), upkeep::follow_growth(&node), node.storage.osds.watch.run(&*node), upkeep::scrub_after_damage(&node), node.mode.run(&node.osds)) => {}
+        () = links::delete_ended(&node) => {}
     }
     node.close().await
 }

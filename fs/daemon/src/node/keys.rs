@@ -7,6 +7,7 @@ mod activation;
 mod change;
 pub(crate) mod copies;
 mod import;
+pub(crate) mod links;
 pub mod policy;
 mod portable;
 pub(crate) mod root;
@@ -226,7 +227,13 @@ fn unsealed(key: AccessKey, policy: Option<KeyPolicy>, validity: KeyValidity) ->
 }
 
 fn describe(WholeKey { rows, validity }: &WholeKey) -> api::Key {
-    api::Key { expires_ns: validity.expires_ns, disabled: validity.is_disabled, ..describe_rights(&rows.stored.key, rows.policy.clone()) }
+    let link = validity.link.as_ref().map(|folder| links::describe(folder, rows.stored.key.permissions.read_only));
+    api::Key {
+        expires_ns: validity.expires_ns,
+        disabled: validity.is_disabled,
+        link,
+        ..describe_rights(&rows.stored.key, rows.policy.clone())
+    }
 }
 
 fn describe_rights(key: &AccessKey, policy: Option<KeyPolicy>) -> api::Key {

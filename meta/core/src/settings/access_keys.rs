@@ -33,6 +33,17 @@ pub fn key_validity(kv: &dyn KvRead, id: &str) -> Result<KeyValidity, StateError
     Ok(load(kv, &keys::key_validity(id))?.unwrap_or_default())
 }
 
+/// The first keys after the id `after` that expire, are disabled or are links.
+pub fn key_validities(kv: &dyn KvRead, after: &str, count_max: usize) -> Result<Vec<(String, KeyValidity)>, StateError> {
+    let from = [&[keys::KEY_VALIDITY][..], after.as_bytes(), &[0][..]].concat();
+    let mut found = Vec::new();
+    kv.scan(&from, &[keys::KEY_VALIDITY + 1], &mut |row, value| {
+        found.push(decode::<KeyValidity>(value).map(|validity| (String::from_utf8_lossy(&row[1..]).into_owned(), validity)));
+        if found.len() < count_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    found.into_iter().collect()
+}
+
 pub fn key_last_used(kv: &dyn KvRead, id: &str) -> Result<Option<u64>, StateError> {
     Ok(load(kv, &keys::key_used(id))?.map(|KeyUsed(ns)| ns))
 }

@@ -6,6 +6,7 @@ pub(super) mod diff;
 pub(super) mod feed;
 pub(super) mod info;
 pub(super) mod inspect;
+pub(super) mod links;
 pub(super) mod notes;
 pub(super) mod owner_quotas;
 pub(super) mod protection;

@@ -17,7 +17,7 @@ use crate::policy::context::{self, Context};
 use crate::policy::{Action, Policy, Verdict, minio};
 use crate::settings::Setting;
 use crate::tags::Tags;
-use crate::{error, ops, ownership, versioning};
+use crate::{error, link, ops, ownership, versioning};
 use holdfast_meta_client::{LocatedObject, MetaResult, ObjectQuery};
 use holdfast_objstore_proto::access::Dialect;
 use holdfast_objstore_proto::meta::{Bucket, Governance, MetaError, ObjectInfo, ObjectLock, Upload, Versioning};
@@ -77,7 +77,13 @@ pub async fn authorize(door: &Inner, extensions: &Extensions, headers: &HeaderMa
         return Err(denied());
     }
 
-    let mut access = Access::decide(door, extensions, headers, &need).await?;
+    let decided = Access::decide(door, extensions, headers, &need).await;
+    link::check_folder(door, caller).await?;
+    let mut access = decided?;
+    if caller.link().is_some() {
+        Box::pin(link::check_upload(door, caller, &need)).await?;
+    }
+
     if access.rules.are_acls_off() && sets_acl(headers, &need) {
         return Err(ownership::acls_are_off());
     }

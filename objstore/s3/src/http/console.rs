@@ -6,9 +6,10 @@
 use super::client::Client;
 use super::query::Query;
 use super::{Frontend, address, response, sts};
+use crate::access::Caller;
 use crate::access::decision::folder;
 use crate::auth::Keys;
-use crate::error;
+use crate::{error, link};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use http_body_util::{BodyExt, Limited};
@@ -113,6 +114,8 @@ pub(super) enum Question<'a> {
     OwnFolders,
     /// `GET /BUCKET?console-callers=KEY`
     Callers { key: &'a str },
+    /// `GET /?console-link`
+    Link,
 }
 
 pub(super) fn question<'a>(head: &Parts, query: &'a Query<'_>) -> Option<Question<'a>> {
@@ -124,6 +127,7 @@ pub(super) fn question<'a>(head: &Parts, query: &'a Query<'_>) -> Option<Questio
         .map(|prefix| Question::Rights { prefix })
         .or_else(|| query.get("console-folders").map(|_| Question::OwnFolders))
         .or_else(|| query.get("console-callers").map(|key| Question::Callers { key }))
+        .or_else(|| query.get("console-link").map(|_| Question::Link))
 }
 
 pub(super) async fn answer_question(frontend: &Frontend, head: &Parts, question: Question<'_>) -> S3Result<Response<Body>> {
@@ -148,6 +152,10 @@ pub(super) async fn answer_question(frontend: &Frontend, head: &Parts, question:
             let bucket =
                 bucket.ok_or_else(|| s3_error!(InvalidArgument, "Name a bucket, and a key of at most {PREFIX_BYTES_MAX} bytes."))?;
             crate::events::callers::of_versions(&frontend.door.0, head, bucket, key).await?
+        }
+        Question::Link => {
+            crate::access_log::note(&head.extensions, Some("console_link"));
+            link::describe(&frontend.door.0, Caller::of(&head.extensions)).await?
         }
     };
     Ok(Response::new(Body::from(reply.to_string())))

@@ -1,10 +1,11 @@
 //! Listings, version 1 and 2, over one walk in byte order of keys.
 
 use super::marker::Grouping;
+use crate::access::Caller;
 use crate::characters::legible;
 use crate::door::Inner;
-use crate::error;
 use crate::info::{etag, owner, timestamp};
+use crate::{error, link};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
@@ -53,7 +54,7 @@ pub fn page_size(max_keys: Option<i32>) -> S3Result<i32> {
     }
 }
 
-async fn list(door: &Arc<Inner>, a: Asked<'_>) -> S3Result<Listed> {
+async fn list(door: &Arc<Inner>, caller: &Caller, a: Asked<'_>) -> S3Result<Listed> {
     let (url, max_keys) = (is_url_encoded(a.encoding)?, page_size(a.max_keys)?);
     let session = door.session().await?;
     let bucket = door.bucket(&session, a.bucket).await?;
@@ -68,6 +69,7 @@ async fn list(door: &Arc<Inner>, a: Asked<'_>) -> S3Result<Listed> {
         };
         session.meta.list(bucket.id, query).await.map_err(error::meta)?
     };
+    link::check_folder(door, caller).await?;
     door.metrics.hidden_names.inc_by(page.hidden);
     let (mut contents, mut prefixes) = (Vec::new(), Vec::new());
     for item in page.items {
@@ -136,7 +138,7 @@ pub async fn v2(door: &Arc<Inner>, r: S3Request<ListObjectsV2Input>) -> S3Result
         encoding: i.encoding_type.as_ref(),
         owners: i.fetch_owner.unwrap_or(false),
     };
-    let l = list(door, asked).await?;
+    let l = list(door, Caller::of(&r.extensions), asked).await?;
     let text = |t: Option<String>| t.map(|t| shown(t.as_bytes(), l.url));
     Ok(S3Response::new(ListObjectsV2Output {
         key_count: Some((l.contents.len() + l.prefixes.len()) as i32),
@@ -167,7 +169,7 @@ pub async fn v1(door: &Arc<Inner>, r: S3Request<ListObjectsInput>) -> S3Result<S
         encoding: i.encoding_type.as_ref(),
         owners: true,
     };
-    let l = list(door, asked).await?;
+    let l = list(door, Caller::of(&r.extensions), asked).await?;
     let text = |t: Option<String>| t.map(|t| shown(t.as_bytes(), l.url));
     Ok(S3Response::new(ListObjectsOutput {
         contents: Some(l.contents),

@@ -13,7 +13,9 @@ pub async fn describe(client: &mut Client, bucket: &str) -> anyhow::Result<Strin
     let covers = |key: &&api::Key| key.buckets.as_ref().is_none_or(|buckets| buckets.names.iter().any(|name| name == bucket));
     let label = |key: &api::Key| if key.name.is_empty() { key.access_key.clone() } else { key.name.clone() };
     let mut names = Vec::from_iter(keys.iter().filter(covers).map(label));
-    names.extend(keys.iter().any(|key| key.policy.is_some()).then(|| "perhaps keys with a policy".to_string()));
+    let links = keys.iter().filter(|key| key.link.as_ref().is_some_and(|link| link.bucket == bucket));
+    names.extend(links.map(|key| format!("the link {}", label(key))));
+    names.extend(keys.iter().any(|key| key.policy.is_some() && key.link.is_none()).then(|| "perhaps keys with a policy".to_string()));
     let words = |seconds: &Value| in_words(Duration::from_secs(seconds.as_u64().unwrap_or(0)));
     let schedule = |entry: &Value| format!("every {} for {}", words(&entry["every_seconds"]), words(&entry["keep_seconds"]));
     let schedules = Vec::from_iter(settings["schedules"].as_array().into_iter().flatten().map(schedule));

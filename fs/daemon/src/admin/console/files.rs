@@ -17,7 +17,7 @@ static FILES: &[(&str, &str)] = files! {
     "console.css", "icon.svg", "main.js", "dom.js", "dialogs.js", "values.js", "session.js", "signature.js", "s3.js", "admin.js",
     "sign-in.js", "provider.js", "files.js", "file.js", "versions.js", "deletion.js", "transfer.js", "uploads.js", "buckets.js", "keys.js",
     "health.js", "listing.js", "restore.js", "snapshot.js", "keeping.js", "sizes.js", "owners.js", "rules.js", "lifecycle.js",
-    "callers.js"
+    "callers.js", "shared.html", "shared.js", "sharing.js"
 };
 
 /// The content type and the text.

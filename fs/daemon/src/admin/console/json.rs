@@ -38,6 +38,8 @@ pub static METHODS: &[Method] = &[
     of::<api::ImportKeyRequest>(),
     of::<api::ImportKeyWithValidityRequest>(),
     of::<api::DeleteKeyRequest>(),
+    of::<api::PlanFolderLinkRequest>(),
+    of::<api::CreateFolderLinkRequest>(),
 ];
 
 const fn of<R: Rpc>() -> Method {

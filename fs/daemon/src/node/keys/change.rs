@@ -1,6 +1,6 @@
 //! `holdfast key set`. One command replaces the key, so no request finds it missing or half changed.
 
-use super::{Keyring, describe, new_key, permissions, table, validity};
+use super::{Keyring, describe, links, new_key, permissions, table, validity};
 use crate::api::{self, Kind};
 use crate::storage::format;
 use anyhow::bail;
@@ -20,6 +20,10 @@ impl Keyring {
         for _ in 0..ATTEMPTS_MAX {
             let old = table::rows(&self.node, vec![id.clone()]).await?.pop();
             let old = old.ok_or_else(|| Kind::NotFound.because(format!("the key {id} has just been deleted")))?.key;
+            if old.validity.link.is_some() {
+                links::check_change(&request)?;
+            }
+
             let mut new = WholeKey { rows: with_rights(&old.rows, &change)?, validity: with_validity(&old.validity, &request) };
             if let Some(secret) = &secret_key {
                 new.rows.stored.sealed_secret = Secret(self.sealing_keys().await?.current.seal(secret.as_bytes()));

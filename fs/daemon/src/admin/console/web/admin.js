@@ -4,7 +4,7 @@ import { end, session } from "./session.js";
 
 const TIMEOUT_MS = 30_000;
 /** One call walks a whole folder, and giving up would interrupt it. */
-const SLOW_METHODS = ["PlanRestore", "RestoreSnapshot", "RestoreSelectedVersions"];
+const SLOW_METHODS = ["PlanFolderLink", "PlanRestore", "RestoreSnapshot", "RestoreSelectedVersions"];
 
 /** The change may or may not have happened. */
 export class UnknownResult extends Error {

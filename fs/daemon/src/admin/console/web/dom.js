@@ -139,13 +139,14 @@ export const empty = (picture, title, text, ...more) =>
 /** @type {(title: Child, ...actions: Child[]) => HTMLElement} */
 export const heading = (title, ...actions) => h("header", "", h("h1", "", title), h("div", "actions", ...actions));
 
-/** The way from `start` through the folder `top` to `prefix`. @type {(start: Node, top: string, prefix: string, linkTo: (prefix: string) => string) => HTMLElement} */
+/** The way from `start` through the folder `top` to `prefix`. @type {(start: ?Node, top: string, prefix: string, linkTo: (prefix: string) => string) => HTMLElement} */
 export function breadcrumbs(start, top, prefix, linkTo) {
   const crumbs = h("span", "crumbs", start);
   const prefixes = ["", ...Array.from(prefix.matchAll(/\//g), (slash) => prefix.slice(0, slash.index + 1))];
   for (const above of prefixes) {
     const name = above ? nameOf(above) : printable(top);
-    crumbs.append(h("span", "muted", " / "), above === prefix ? h("bdi", "", name) : h("a", { href: linkTo(above) }, name));
+    if (above || start) crumbs.append(h("span", "muted", " / "));
+    crumbs.append(above === prefix ? h("bdi", "", name) : h("a", { href: linkTo(above) }, name));
   }
   return crumbs;
 }

@@ -6,6 +6,7 @@ import { deleteFile } from "./deletion.js";
 import { dialog } from "./dialogs.js";
 import { attempt, button, copyable, empty, field, h, problem, select } from "./dom.js";
 import { checkReadable, download, linkTo, s3, text, xml } from "./s3.js";
+import { session } from "./session.js";
 import { bytes } from "./status.js";
 import { dateOf, nameOf, printable } from "./values.js";
 import { showVersions } from "./versions.js";
@@ -72,10 +73,11 @@ export async function openFile(file, rights) {
   const details = h("dl");
   /** @type {(term: string, value: string) => void} */
   const describe = (term, value) => details.append(h("dt", "", term), h("dd", "", value));
-  describe("Path", printable(`${file.bucket}/${file.key}`));
+  if (!session.isLink) describe("Path", printable(`${file.bucket}/${file.key}`));
   describe("Size", bytes(file.size));
   describe("Modified", dateOf(file.modified));
-  const reading = [button("Share", () => share(file)), button("Download", () => download(file), "primary", "download")];
+  const reading = [button("Download", () => download(file), "primary", "download")];
+  if (!session.isLink) reading.unshift(button("Share", () => share(file)));
   for (const action of reading) action.hidden = !rights.read;
   const actions = [
     rights.delete && button("Delete", async () => (await deleteFile(file)) && shown.close(), "apart"),

@@ -14,6 +14,7 @@ import {
   icon,
   iconButton,
   input,
+  loaded,
   marks,
   messageOf,
   refresh,
@@ -120,7 +121,7 @@ function cells(entry, rights) {
 }
 
 /** @type {(bucket: string, query: Record<string, string>) => Promise<import("./listing.js").Page>} */
-async function list(bucket, query) {
+export async function list(bucket, query) {
   const { folders, files, next } = await listObjects(bucket, query);
   // The folder's own marker is not one of its files.
   const entries = [...folders.map((key) => folderEntry(bucket, key)), ...files.filter((file) => !isFolder(file))];
@@ -128,8 +129,9 @@ async function list(bucket, query) {
 }
 
 /** @param {Entry[]} entries */
-async function downloadAll(entries) {
-  if (entries.some(isFolder)) throw new Error("A browser cannot download a folder. Select only files, or use `aws s3 sync`");
+export async function downloadAll(entries) {
+  const otherWay = session.isLink ? "" : ", or use `aws s3 sync`";
+  if (entries.some(isFolder)) throw new Error(`A browser cannot download a folder. Select only files${otherWay}`);
   for (const file of entries) {
     await download(file);
     await new Promise((resolve) => setTimeout(resolve, DOWNLOAD_PAUSE_MS));
@@ -175,7 +177,7 @@ function wayToSnapshot(bucket, prefix) {
 }
 
 /** Returns the buttons. @type {(root: HTMLElement, panel: HTMLElement, bucket: string, prefix: string) => Node[]} */
-function acceptUploads(root, panel, bucket, prefix) {
+export function acceptUploads(root, panel, bucket, prefix) {
   const pickers = [false, true].map((webkitdirectory) => {
     const picker = input(webkitdirectory ? "folder-picker" : "file-picker", {
       type: "file",
@@ -200,11 +202,7 @@ function acceptUploads(root, panel, bucket, prefix) {
     panel.classList.remove("dropping");
     void attempt(async () => dataTransfer && upload(bucket, prefix, await droppedFiles(dataTransfer)));
   };
-  return [
-    button("New folder", () => createFolder(bucket, prefix)),
-    button("Upload folder", () => pickers[1].click()),
-    button("Upload files", () => pickers[0].click(), "primary", "upload"),
-  ];
+  return [button("Upload folder", () => pickers[1].click()), button("Upload files", () => pickers[0].click(), "primary", "upload")];
 }
 
 /** @type {(root: HTMLElement, bucket: string, prefix: string) => Promise<void>} */
@@ -218,8 +216,11 @@ export async function folderPage(root, bucket, prefix) {
   if (!content && prefix.startsWith(".snapshots/")) return root.append(h("div", "panel", wayToSnapshot(bucket, prefix)));
   const advice = rights.write ? "Drop files or folders here, or use the buttons above." : "This key may not upload here.";
   const panel = h("div", "panel", content ?? empty("folder", `This ${prefix ? "folder" : "bucket"} is empty`, advice));
-  if (rights.write) top.lastElementChild?.append(...acceptUploads(root, panel, bucket, prefix));
+  const newFolder = button("New folder", () => createFolder(bucket, prefix));
+  if (rights.write) top.lastElementChild?.append(newFolder, ...acceptUploads(root, panel, bucket, prefix));
+  const shareFolder = async () => (await loaded(import("./sharing.js"))).shareFolder(bucket, prefix);
   const extras = [
+    mayChange() && !session.admin?.prefix && button("Share folder", shareFolder, "link"),
     rights.versions && button("Deleted files", () => showDeleted(bucket, prefix, rights), "link"),
     mayChange(bucket) && !rights.is_flat && button("Restore folder", () => restoreFolder(bucket, prefix), "link"),
     session.admin && button("Sizes", async () => (await import("./sizes.js")).showSizes(bucket, prefix), "link"),

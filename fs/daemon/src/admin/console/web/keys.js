@@ -7,7 +7,7 @@ import { mayChange } from "./session.js";
 import { commandLine, dateOf, parsePlace, printable } from "./values.js";
 
 /** @typedef {{access_key: string, name: string, created_ns: number, read_only: boolean, buckets: ?string[], policy?: {document: string}} & Validity} Key */
-/** @typedef {{expires_ns?: number, disabled?: boolean, last_used_ns?: number}} Validity */
+/** @typedef {{expires_ns?: number, disabled?: boolean, last_used_ns?: number, link?: {bucket: string, prefix: string}}} Validity */
 
 const REACHES = [
   ["buckets", "Some buckets"],
@@ -123,7 +123,10 @@ async function deleteKey({ access_key, name }) {
 }
 
 /** @param {Key} key */
-function accessOf({ name, buckets, policy, read_only }) {
+function accessOf({ name, buckets, policy, read_only, link }) {
+  const folder = link && h("bdi", "", printable(`${link.bucket}/${link.prefix}`));
+  if (folder) return h("span", "", folder, " ", h("span", "tag", read_only ? "link" : "upload link"));
+
   const showPolicy = () => {
     const text = JSON.stringify(JSON.parse(policy?.document ?? ""), null, 2);
     const shown = dialog(`The policy of ${name}`, [copyable("Identity policy", text)], [button("Close", () => shown.close())]);

@@ -34,6 +34,12 @@ const REMEDIES = {
   ExpiredToken: "The session has ended. Sign in again.",
   InvalidToken: "The session belongs to another cluster. Sign in again.",
 };
+/** The holder of a link knows neither keys nor administrators. @type {Record<string, string>} */
+const LINK_REMEDIES = {
+  AccessDenied: "This link does not allow that.",
+  InvalidAccessKeyId: "This link has ended.",
+  QuotaExceeded: "The folder has no room for this file. Tell the sender of the link.",
+};
 /** @type {Record<string, string>} */
 const ENTITIES = { lt: "<", gt: ">", amp: "&", quot: '"', apos: "'" };
 /** The answer to a HEAD has no body. @type {Record<number, string>} */
@@ -48,9 +54,10 @@ export class S3Error extends Error {
     const said = part("Message") ?? `The server answered with status ${status}.`;
     // Other refusals name their cause, such as a lock.
     const hasCause = code === "AccessDenied" && body !== "" && said !== "Access Denied";
-    const advice =
-      status >= 500 && status !== 501 ? `${said.replace(/\.$/, "")}. The Status page or \`holdfast status\` shows the cause.` : said;
-    super(hasCause ? said.replace(/^Access Denied\./, REMEDIES.AccessDenied) : (REMEDIES[code] ?? advice));
+    const next = session.isLink ? "Try again later." : "The Status page or `holdfast status` shows the cause.";
+    const advice = status >= 500 && status !== 501 ? `${said.replace(/\.$/, "")}. ${next}` : said;
+    const remedies = session.isLink ? { ...REMEDIES, ...LINK_REMEDIES } : REMEDIES;
+    super(hasCause ? said.replace(/^Access Denied\./, remedies.AccessDenied) : (remedies[code] ?? advice));
     this.status = status;
     this.code = code;
   }

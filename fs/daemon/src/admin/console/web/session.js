@@ -14,11 +14,14 @@ export const session = {
   admin: JSON.parse(sessionStorage.getItem(STORED_ADMIN) ?? "null"),
   /** Why the user has to sign in again. */
   reason: "",
+  /** The page is that of a link to a folder. Its key is not stored. */
+  isLink: false,
 };
 
 /** @param {?TemporaryKey} key */
 export function setKey(key) {
   session.key = key;
+  if (session.isLink) return;
   if (key) sessionStorage.setItem(STORED, JSON.stringify(key));
   else sessionStorage.removeItem(STORED);
 }

@@ -85,7 +85,7 @@ export async function presign(key, target, endMs) {
     "X-Amz-Credential": `${key.id}/${scopeOf(time, "s3")}`,
     "X-Amz-Date": time,
     "X-Amz-Expires": String(Math.max(1, Math.floor(endMs / 1000) - Math.floor(now / 1000))),
-    "X-Amz-Security-Token": key.token ?? "",
+    ...(key.token && { "X-Amz-Security-Token": key.token }),
     "X-Amz-SignedHeaders": "host",
   });
   const request = ["GET", path.replaceAll("%2F", "/"), query, `host:${location.host}\n`, "host", "UNSIGNED-PAYLOAD"];

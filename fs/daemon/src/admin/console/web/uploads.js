@@ -3,6 +3,7 @@
 import { dialog } from "./dialogs.js";
 import { button, empty, h, iconButton, input, messageOf, notify, refresh, sentence, table } from "./dom.js";
 import { listUploads, s3 } from "./s3.js";
+import { session } from "./session.js";
 import { bytes, counted } from "./status.js";
 import { send } from "./transfer.js";
 import { dateOf, filesLink, number, printable } from "./values.js";
@@ -52,6 +53,7 @@ function drawTotal() {
 function mayReplace({ key, file, choice }, existing, signal) {
   const answer = asking.then(async () => {
     signal.throwIfAborted();
+    if (session.isLink) throw new Error("A file has this name already, and a link replaces nothing. Upload it under another name");
     if (choice.replacesAll !== undefined) return choice.replacesAll;
     const forAll = input("for-all", { type: "checkbox" });
     const versions = [
@@ -127,7 +129,7 @@ function advance() {
   drawTotal();
   if (isUploading()) return;
   rows.prepend(...rows.querySelectorAll(".failed"));
-  if ([...changed].some((bucket) => `${location.hash}/`.startsWith(filesLink(bucket)))) refresh();
+  if (session.isLink || [...changed].some((bucket) => `${location.hash}/`.startsWith(filesLink(bucket)))) refresh();
   changed.clear();
 }
 
