@@ -1,8 +1,10 @@
 """The key of a link reaches its folder and nothing else, and ends with its time or its folder."""
+import contextlib
 import json
 import os
 import random
 import shutil
+from http.client import HTTPConnection
 from pathlib import Path
 
 import botocore
@@ -160,6 +162,22 @@ def test_an_upload_replaces_nothing_sets_no_acl_and_meets_its_owners_quota(c):
     command(c, "quota", "set", "home", "--user", "1234", "--bytes", "1M")
     names = (f"big{n}" for n in range(1000))
     wait_for("the quota", lambda: put(next(names), bytes(2 << 20), IfNoneMatch="*") == "QuotaExceeded")
+
+
+def test_an_upload_that_outlasts_its_folder_does_not_reach_the_next_one(c):
+    os.mkdir(c.path("slow"))
+    s3 = client(c, share(c, c.path("slow"), *UPLOAD).key, signature_version="s3v4")
+    url = s3.generate_presigned_url("put_object", {"Bucket": "home", "Key": "slow/file", "IfNoneMatch": "*"})
+    with contextlib.closing(HTTPConnection(c.endpoint.removeprefix("http://"), timeout=60)) as connection:
+        headers = {"If-None-Match": "*", "Content-Length": "4", "Expect": "100-continue"}
+        connection.request("PUT", url.removeprefix(c.endpoint), None, headers)
+        # The gateway asks for the body once the request is authorized.
+        assert connection.sock.recv(1024).startswith(b"HTTP/1.1 100")
+        os.rename(c.path("slow"), c.path("slow-old"))
+        os.mkdir(c.path("slow"))
+        connection.send(b"data")
+        assert b"moved or deleted" in connection.getresponse().read()
+    assert os.listdir(c.path("slow")) == os.listdir(c.path("slow-old")) == []
 
 
 @pytest.mark.parametrize("seed", [0, *(full(seed) for seed in range(1, 8))])

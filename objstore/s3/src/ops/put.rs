@@ -8,7 +8,7 @@ use crate::ingest::{Declared, ingest};
 use crate::sums::{Sums, set_checksums};
 use crate::tags::Tags;
 use crate::versioning::Written;
-use crate::{directories, error, events, settings};
+use crate::{directories, error, events, link, settings};
 use holdfast_meta_client::MetaError;
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::events::FORM_HEADER;
@@ -56,6 +56,8 @@ pub async fn put(door: &Arc<Inner>, r: S3Request<PutObjectInput>) -> S3Result<S3
     }
     events::mark_agent(&mut info, &r.extensions, &r.headers);
     let caller = Caller::of(&r.extensions);
+    // The body may have taken long, and the commit would create a missing folder again.
+    link::check_folder(door, caller).await?;
     let condition = conditions.for_commit(&session, bucket.id, &r.input.key).await?;
     let command = |stripes| {
         caller.with_umask(Command::PutObject(PutObject {
