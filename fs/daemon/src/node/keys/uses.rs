@@ -39,7 +39,7 @@ impl UnstoredUses {
 
 impl Keyring {
     /// Runs until it is dropped.
-    pub async fn store_uses(self: Arc<Self>) {
+    pub async fn store_uses(self: Arc<Self>) -> anyhow::Result<()> {
         loop {
             let uses = self.uses.take();
             if uses.is_empty() {
