@@ -8,7 +8,7 @@ mod versions;
 
 use crate::commands::bucket;
 use crate::files::dir;
-use crate::state::fail::{Done, invalid, split};
+use crate::state::fail::{invalid, split};
 use crate::state::record::BucketRecord;
 use crate::tracking::snapshot::reads::{of_bucket, of_inode};
 use crate::tracking::versions::Settings;
