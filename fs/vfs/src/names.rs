@@ -4,6 +4,7 @@
 
 mod ahead;
 mod attr;
+mod by_name;
 mod claimed;
 mod delegated;
 mod dir;

@@ -47,6 +47,9 @@ const REGION_CREDIT: usize = 16;
 const DIRECTORIES_MIN: usize = 4;
 /// Used entries for each entry that may be listed ahead.
 const ENTRIES_PER_GUESS: usize = 10;
+/// The habit of following the names gains one for each directory that a lookup enters in their order, and loses one for each other.
+const BY_NAME_MIN: usize = 2;
+const BY_NAME_MAX: usize = 8;
 /// Directories whose subdirectories are remembered. It exceeds the depth of most trees.
 const PARENTS_MAX: usize = 256;
 
@@ -118,6 +121,7 @@ struct Listings {
     unused: usize,
     /// The part of `unused` that the program is still expected to enter.
     ahead: usize,
+    by_name: usize,
 }
 
 pub(crate) struct Walk {
@@ -314,10 +318,8 @@ impl Walk {
 
     /// The program has entered a directory whose listing was a guess.
     pub fn entered_listed(&mut self, entries: usize) {
-        let listings = &mut self.listings;
-        listings.entered += entries - 1;
-        listings.unused = listings.unused.saturating_sub(entries);
-        listings.ahead = listings.ahead.saturating_sub(entries);
+        self.listings.entered += entries - 1;
+        self.return_listing_room(entries);
         self.pass_files(entries - 1);
     }
 
@@ -328,10 +330,37 @@ impl Walk {
 
     /// The entries to list ahead now, or 0. It waits until a request is as large as what is still ahead, so that there are few requests.
     pub fn listing_allowance(&self, ahead_max: usize) -> usize {
+        let room = self.listing_room(ahead_max);
+        let is_due = self.listings.by_name < BY_NAME_MIN && room >= self.listings.ahead.min(PREFETCH_MAX);
+        if is_due { room } else { 0 }
+    }
+
+    /// The entries that may go with the miss of a directory, if the program follows the names. Otherwise 0.
+    pub fn allowance_by_name(&self, ahead_max: usize) -> usize {
+        if self.listings.by_name >= BY_NAME_MIN { self.listing_room(ahead_max) } else { 0 }
+    }
+
+    fn listing_room(&self, ahead_max: usize) -> usize {
         let Listings { directories, entered, unused, ahead, .. } = self.listings;
         let room = (entered / ENTRIES_PER_GUESS).saturating_sub(unused).min(ahead_max.saturating_sub(ahead));
-        let is_due = directories >= DIRECTORIES_MIN && room >= ahead.min(PREFETCH_MAX);
-        if is_due { room.min(PREFETCH_MAX) } else { 0 }
+        if directories >= DIRECTORIES_MIN { room.min(PREFETCH_MAX) } else { 0 }
+    }
+
+    /// Undoes [`Self::listed_ahead`].
+    pub fn return_listing_room(&mut self, entries: usize) {
+        self.listings.unused = self.listings.unused.saturating_sub(entries);
+        self.listings.ahead = self.listings.ahead.saturating_sub(entries);
+    }
+
+    /// A lookup has entered a directory that was not listed.
+    pub fn note_order_of_lookups(&mut self, is_by_name: bool) {
+        let habit = &mut self.listings.by_name;
+        *habit = if is_by_name { BY_NAME_MAX.min(*habit + 1) } else { habit.saturating_sub(1) };
+    }
+
+    /// A program that reads directories usually follows their listings.
+    pub fn note_read_directory(&mut self) {
+        self.listings.by_name = 0;
     }
 
     /// The subdirectories of `dir` come next.

@@ -1,8 +1,9 @@
 //! Lists the directories that a walk will enter next, in the background and roughly depth first.
 //!
-//! A mount has one such request at a time. It leaves out directories with queued changes, and the leader leaves out those with
+//! The task has one request at a time. It leaves out directories with queued changes, and the leader leaves out those with
 //! another writer or a share. Listing ahead therefore makes nobody commit.
 
+use crate::delegations::recent::Granting;
 use crate::inode::{Inode, State};
 use crate::names::Names;
 use crate::names::dircache::FIRST_COOKIE;
@@ -12,7 +13,7 @@ use holdfast_meta_client::{DirPage, DirQuery, Guess, PREFETCH_MAX};
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::Kind;
+use holdfast_objstore_proto::meta::{Attr, Kind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -21,7 +22,7 @@ const AHEAD_MAX: usize = 2 * PREFETCH_MAX;
 /// An inode needs about 2 KiB, so the entries ahead take at most a sixteenth of the cache.
 const CACHE_BYTES_PER_ENTRY: usize = 32 << 10;
 /// A larger directory is worth a request of its own.
-const ENTRIES_MAX: usize = PREFETCH_MAX / 2;
+pub(super) const ENTRIES_MAX: usize = PREFETCH_MAX / 2;
 /// What a directory is assumed to cost while the mount lacks its attributes.
 const UNKNOWN_ENTRIES: usize = 16;
 /// A request ends after this many directories that have subdirectories, because the walk enters those before any further sibling.
@@ -45,13 +46,18 @@ impl Drop for Running {
 }
 
 /// A subdirectory that may be listed ahead.
-struct Candidate {
-    entries: usize,
-    has_subdirectories: bool,
+pub(super) struct Candidate {
+    pub entries: usize,
+    pub has_subdirectories: bool,
 }
 
 impl State {
-    fn as_candidate(&self) -> Option<Candidate> {
+    /// Whether a program has used the directory's listing.
+    pub(super) fn was_entered(&self) -> bool {
+        self.was_listed() && self.session.guessed.listed_entries == 0
+    }
+
+    pub(super) fn as_candidate(&self) -> Option<Candidate> {
         // An operation in the directory may be listing it already.
         let is_busy = !self.namespace.is_idle() || self.lease.share().is_some() || self.session.is_contended();
         if is_busy || self.was_listed() {
@@ -114,10 +120,31 @@ impl Names {
         self.list_ahead(s, habits);
     }
 
+    pub(super) fn entries_ahead_max(&self) -> usize {
+        AHEAD_MAX.min(self.tables.cache_bytes_max() / CACHE_BYTES_PER_ENTRY)
+    }
+
+    pub(super) fn may_list_ahead(&self, s: &Session) -> bool {
+        !s.is_over() && !self.tables.is_stopping() && !s.meta.delegations().crowded
+    }
+
     fn listing_allowance(&self, s: &Session) -> usize {
-        let allowance = self.delegations.walk().listing_allowance(AHEAD_MAX.min(self.tables.cache_bytes_max() / CACHE_BYTES_PER_ENTRY));
-        let is_unwanted = || s.is_over() || self.tables.is_stopping() || s.meta.delegations().crowded;
-        if allowance == 0 || is_unwanted() { 0 } else { allowance }
+        let allowance = self.delegations.walk().listing_allowance(self.entries_ahead_max());
+        if allowance > 0 && self.may_list_ahead(s) { allowance } else { 0 }
+    }
+
+    /// Keeps a listing that no program has asked for yet. Returns its children.
+    pub(super) fn accept_listing(&self, s: &Session, granting: &Granting<'_>, attr: &Attr, page: &mut DirPage) -> Vec<Arc<Inode>> {
+        failpoint::reached("vfs.listed_ahead");
+        self.tables.metrics().vfs_guesses.inc();
+        let dir = self.delegations.accept_entry(s, granting, attr, page.grant);
+        let query = DirQuery { dir: dir.ino, after: FIRST_COOKIE, entries_max: PREFETCH_MAX, with_children: true };
+        let children = self.accept_page(s, granting, &dir, query, page);
+
+        let entries = PREFETCH_MAX.min(page.entries.len() + 1);
+        self.delegations.walk().listed_ahead(entries);
+        dir.state.lock().session.guessed.listed_entries = entries as u16;
+        children
     }
 
     /// `habits` are from before the program entered its directory, whose files it has not used yet.
@@ -152,16 +179,8 @@ impl Names {
         let mut children = Vec::new();
         let mut parents = Vec::new();
         for (attr, mut page) in listings {
-            failpoint::reached("vfs.listed_ahead");
-            self.tables.metrics().vfs_guesses.inc();
-            let dir = self.delegations.accept_entry(s, &granting, &attr, page.grant);
-            let query = DirQuery { dir: dir.ino, after: FIRST_COOKIE, entries_max, with_children: true };
-            children.extend(self.accept_page(s, &granting, &dir, query, &mut page));
-
-            let entries = PREFETCH_MAX.min(page.entries.len() + 1);
-            self.delegations.walk().listed_ahead(entries);
-            dir.state.lock().session.guessed.listed_entries = entries as u16;
-            parents.extend(page.entries.iter().any(|entry| entry.kind == Kind::Dir).then_some(dir.ino));
+            children.extend(self.accept_listing(s, &granting, &attr, &mut page));
+            parents.extend(page.entries.iter().any(|entry| entry.kind == Kind::Dir).then_some(attr.ino));
         }
         drop(granting);
         parents.into_iter().rev().for_each(|dir| self.delegations.walk().push_parent(dir));

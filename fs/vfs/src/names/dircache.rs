@@ -286,7 +286,7 @@ impl Names {
     /// After a few misses, loads the next entries with their attributes, as far as the credit goes.
     pub(super) async fn guess_entries(&self, s: &Arc<Session>, dir: &Inode) -> Result<()> {
         let credit = self.delegations.walk_on().miss(Want::Name);
-        let after = {
+        let (after, rest) = {
             let st = dir.state.lock();
             let (count, after) = st.namespace.entries.as_ref().map_or((0, FIRST_COOKIE), |cache| cache.described);
             let rest = st.size().saturating_sub(count);
@@ -294,10 +294,19 @@ impl Names {
             {
                 return Ok(());
             }
-            after
+            (after, rest as usize)
         };
 
         let query = DirQuery { dir: dir.ino, after, entries_max: CACHED_PAGE.min(credit + 1), with_children: true };
+        let is_whole = after == FIRST_COOKIE && rest <= query.entries_max;
+        if is_whole && let Some(page) = Box::pin(self.list_with_siblings(s, dir, rest)).await {
+            self.note_missed_page(s, query, &page);
+            for inode in page.entries.iter().filter_map(|entry| self.tables.cached_inode(entry.ino)) {
+                self.delegations.note_guess(&mut inode.state.lock(), Want::Name);
+            }
+            return Ok(());
+        }
+
         let granting = self.delegations.granting();
         let mut page = self.request_page(s, dir, query).await?;
 
@@ -327,6 +336,10 @@ impl Names {
             }
             if st.continues_listing(after, self.directory_bytes_max()) { CACHED_PAGE } else { PAGE }
         };
+
+        if with_children {
+            self.delegations.walk().note_read_directory();
+        }
 
         let query = DirQuery { dir: dir.ino, after, entries_max, with_children };
         let granting = self.delegations.granting();

@@ -106,6 +106,16 @@ impl Mount {
         assert_eq!(files_left, 1);
     }
 
+    /// Looks up the files of these directories of a deep tree, and lists none.
+    async fn examine(&self, tree: NodeId, paths: &[[String; 2]]) {
+        for [branch, leaf] in paths {
+            let dir = self.node(self.node(tree, branch).await, leaf).await;
+            for file in 0..15 {
+                self.work_on(dir, &file.to_string(), Job::Stat).await;
+            }
+        }
+    }
+
     async fn chmod(&self, dir: NodeId, file: usize, mode: u32) {
         let node = self.node(dir, &file.to_string()).await;
         self.setattr(WHO, node, SetAttrArgs { mode: Some(mode), ..Default::default() }).await.unwrap();
@@ -492,7 +502,24 @@ async fn a_cold_walk_waits_for_few_of_its_directories() {
     }
 }
 
-/// Examines the tree as git does, and then replaces one file in ten of the first `leaves` directories, in the order of their names.
+#[tokio::test(start_paused = true)]
+async fn threads_that_look_up_sorted_paths_get_several_directories_with_each_miss() {
+    let c = Cluster::new(1).await;
+    c.deep_tree(20).await;
+    let mut paths = Vec::from_iter((0..400).map(|leaf| [leaf / 20, leaf % 20].map(|part| part.to_string())));
+    paths.sort();
+
+    let a = c.mount("a").await;
+    let tree = a.node(ROOT, "tree").await;
+
+    // One by one, the directories would take 420 calls.
+    let threads = futures::future::join_all(paths.chunks(50).map(|part| a.examine(tree, part)));
+    let calls = c.calls_of(async { drop(threads.await) }).await;
+    println!("{calls} calls");
+    assert!(calls <= 200, "{calls} calls");
+}
+
+/// Examines the tree, and then replaces one file in ten of the first `leaves` directories, in the order of their names.
 /// Returns the reads that the replacing takes.
 async fn check_out(c: &Cluster, mount: &Mount, branches: usize, leaves: usize) -> u64 {
     mount.walk_all(ROOT, Job::Stat, 300 * branches).await;
