@@ -89,3 +89,23 @@ def test_the_previous_release_neither_exports_nor_imports_such_a_key(work):
                 file.write_text(text)
                 assert "unknown field" in as_old(*importer.split(), file).stderr
         assert [key["name"] for key in json.loads(run(HOLDFAST, "key", "list", "--json", "--data", c.data).stdout)] == ["plain"]
+
+
+@pytest.mark.root
+def test_a_link_needs_level_10_and_reaches_no_replica(work):
+    with migrated(work, "nodes9") as c:
+        c.start()
+        target = c.second_site().start()
+        share = ["key", "share", f"{REPLICA}:/", "--expires", "1d", "--url", "https://example.com", "--yes"]
+        assert "holdfast admin upgrade" in c.cli(*share, check=False).stderr
+
+        def copied():
+            target.cli("replica", "sync", REPLICA)
+            return ask(target, "replica", "status", REPLICA)["copied_keys"]
+
+        count = copied()
+        for site in [c, target]:
+            site.cli("admin", "upgrade")
+        assert "shared.html#" in c.cli(*share).stdout
+        assert copied() == count and withheld(c) == []
+        assert "is a replica" in target.cli(*share, check=False).stderr
