@@ -76,7 +76,7 @@ def passing_operations(cluster, key, bucket, folder, upload):
     return passed
 
 
-@pytest.mark.parametrize(("shape", "flags"), [("tree", UPLOAD), ("flat", []), full("tree", []), full("flat", UPLOAD)])
+@pytest.mark.parametrize(("shape", "flags"), [("tree", UPLOAD), full("flat", []), full("tree", []), full("flat", UPLOAD)])
 def test_every_operation_inside_and_outside_the_folder(c, shape, flags):
     root, bucket = c.s3(), f"{shape}{len(flags)}"
     command(c, "bucket", "create", bucket) if shape == "tree" else root.create_bucket(Bucket=bucket)

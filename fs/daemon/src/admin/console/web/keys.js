@@ -149,7 +149,7 @@ export async function keysPage(root) {
   const { keys } = await read("ListKeys");
   const rows = keys.map((key) => [
     h("div", "name", icon("key"), h("div", "", h("bdi", "", printable(key.name)), h("small", "", h("code", "", key.access_key)))),
-    accessOf(key),
+    h("div", "", accessOf(key), (key.disabled || Boolean(key.expires_ns)) && h("small", "narrow", "Expires: ", expiryOf(key))),
     expiryOf(key),
     key.last_used_ns ? HOURS.format(Math.round(key.last_used_ns / 1e6)) : "–",
     dateOf(key.created_ns / 1e6),
@@ -160,6 +160,6 @@ export async function keysPage(root) {
     "No keys yet",
     "Give each person and program its own key. The root key is in the file `credentials` of the data directory.",
   );
-  const head = ["Name|grow", "Access|wraps", "Expires|wraps", "Hour of last use|optional", "Created|optional", ""];
+  const head = ["Name|grow", "Access|wraps", "Expires|optional", "Hour of last use|optional", "Created|optional", ""];
   root.append(h("div", "panel", rows.length ? table(head, rows) : absence));
 }

@@ -2,7 +2,7 @@
 
 import { change, read } from "./admin.js";
 import { ask, dialog } from "./dialogs.js";
-import { button, copyable, field, h, input, select } from "./dom.js";
+import { button, copyable, field, h, input, notify, select } from "./dom.js";
 import { counted } from "./status.js";
 import { commandLine, dateOf, nameOf, number } from "./values.js";
 
@@ -10,6 +10,8 @@ import { commandLine, dateOf, nameOf, number } from "./values.js";
 
 const DAY_MS = 86_400_000;
 const LIFETIMES = [1, 7, 30, 90].map((days) => [String(days), counted(days, "day")]);
+/** A large folder takes seconds to check, and the click must not seem lost. */
+const PATIENCE_MS = 500;
 const UID_MAX = 2 ** 32 - 2;
 
 /** The rules of `--url`. @param {string} text */
@@ -51,8 +53,9 @@ function showLink(origin, { access_key, secret_key, expires_ns }) {
 
 /** @type {(bucket: string, prefix: string) => Promise<void>} */
 export async function shareFolder(bucket, prefix) {
+  const slow = setTimeout(() => notify("Looking for private files…"), PATIENCE_MS);
   /** @type {Plan} */
-  const plan = await read("PlanFolderLink", { bucket, path: prefix });
+  const plan = await read("PlanFolderLink", { bucket, path: prefix }).finally(() => clearTimeout(slow));
   const needsConsent = plan.private_files > 0 || plan.partial;
 
   const name = input("name", { placeholder: "Who gets it" });
@@ -85,12 +88,12 @@ export async function shareFolder(bucket, prefix) {
   };
   const body = [
     h("p", "", "Anyone with the link can read everything in this folder and below it, also files that are added later."),
-    needsConsent && h("p", "problem caution", warningOf(plan)),
-    needsConsent && h("label", "check", consent, "Share the private files too"),
     h("div", "row", field("Name", name), field("Valid for", lifetime)),
     field("Address of the console", address, "As the receiver's browser reaches it."),
     h("label", "check", uploads, "Allow uploads, which replace nothing"),
     owner,
+    needsConsent && h("p", "problem caution", warningOf(plan)),
+    needsConsent && h("label", "check", consent, "Share the private files too"),
   ];
 
   const created = await ask({ title: `Share ${nameOf(prefix || bucket)}`, body, action: "Create link", command, submit });
