@@ -153,7 +153,8 @@ def test_an_import_keeps_the_end_of_a_key_and_never_prolongs_it(shared):
 
 def test_a_disabled_key_with_a_foreign_policy_stays_behind_and_ends_here(shared):
     import_export(shared, {"retired": [ALL]})
-    result = import_export(shared, {"retired": [("Allow Teleport", "*")]}, disabled=["retired"])
+    result = import_export(shared, {"retired": [("Allow Teleport", "*")], "a b": [ALL]}, disabled=["retired", "a b"])
+    assert "key a b stays behind" in result.stderr
     assert "key retired stays behind" in result.stderr and "key retired: delete it" in result.stdout
     assert outcome(as_key(shared, "retired").list_buckets) == UNKNOWN
 

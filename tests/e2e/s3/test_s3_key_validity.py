@@ -43,30 +43,39 @@ def ways_in(node, key):
     return answers
 
 
-def test_two_gateways_refuse_a_disabled_or_expired_key_however_it_signs(work):
+def end_and_revive(nodes):
+    first, last = nodes[0], nodes[-1]
+    key = create_key(first, "app")
+    gateways = [ways_in(node, key) for node in nodes]
+
+    def everywhere():
+        return set().union(*(answers() for answers in gateways))
+
+    assert everywhere() == {"ok"}
+    change(last, "app", "--disable")
+    assert everywhere() == {ENDED}
+    change(first, "app", "--enable")
+    assert everywhere() == {"ok"}
+
+    change(first, "app", "--expires", "1s")
+    expires_ns = listed(last, key)["expires_ns"]
+    wait_for("the expiry", lambda: time.time_ns() >= expires_ns)
+    assert everywhere() == {ENDED} and " expired " in key_command(last, "list").stdout
+    change(first, "app", "--expires", "never")
+    assert everywhere() == {"ok"}
+    wait_for("the last use", lambda: "last_used_ns" in listed(last, key))
+    cli(first, "meta", "check")
+
+
+def test_a_disabled_or_expired_key_is_refused_however_it_signs(shared):
+    end_and_revive([shared])
+
+
+@pytest.mark.full
+def test_two_gateways_refuse_a_disabled_or_expired_key(work):
     with Site(work) as site:
         a = site.node("a", "--init").start()
-        b = site.joiner("b", site.token(a), "--roles", "gateway").start()
-        key = create_key(a, "app")
-        gateways = [ways_in(node, key) for node in (a, b)]
-
-        def everywhere():
-            return set().union(*(answers() for answers in gateways))
-
-        assert everywhere() == {"ok"}
-        change(b, "app", "--disable")
-        assert everywhere() == {ENDED}
-        change(a, "app", "--enable")
-        assert everywhere() == {"ok"}
-
-        change(a, "app", "--expires", "1s")
-        expires_ns = listed(b, key)["expires_ns"]
-        wait_for("the expiry", lambda: time.time_ns() >= expires_ns)
-        assert everywhere() == {ENDED} and " expired " in key_command(b, "list").stdout
-        change(a, "app", "--expires", "never")
-        assert everywhere() == {"ok"}
-        wait_for("the last use", lambda: "last_used_ns" in listed(b, key))
-        cli(a, "meta", "check")
+        end_and_revive([a, site.joiner("b", site.token(a), "--roles", "gateway").start()])
 
 
 def test_the_example_of_the_manual(shared):

@@ -16,6 +16,8 @@ pub(crate) mod uses;
 pub mod validity;
 pub(crate) mod withheld;
 
+pub(super) use import::is_valid_id;
+
 use super::{LocalNode, check_name};
 use crate::api::{self, Kind};
 use crate::storage::format;
@@ -184,7 +186,7 @@ impl KeyStore for Keyring {
     fn find<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<Arc<KeyRecord>>, String>> {
         Box::pin(async move {
             let found = match self.node.mode.member() {
-                _ if !import::is_valid_id(id) => Ok(None),
+                _ if !is_valid_id(id) => Ok(None),
                 Some(_) => timeout(self.node.storage.limits.for_requests(), self.lease(id)).await.context("no leader answers").flatten(),
                 None => self.fetch(id).await,
             };

@@ -66,7 +66,7 @@ pub async fn find(client: &mut Client, conversion: &mut Conversion) -> anyhow::R
     }
 
     // These may come from another MinIO, or from `key create`.
-    for id in existing.values().filter(|key| has_minio_policy(key)).map(|key| &key.access_key) {
+    for id in existing.values().filter(|key| has_minio_policy(key) && !key.disabled).map(|key| &key.access_key) {
         conversion.notes.push(format!(
             "key {id} is not in the export and keeps working; if it was removed, run `holdfast key delete {}`",
             shell_word(id)

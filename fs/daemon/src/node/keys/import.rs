@@ -8,7 +8,7 @@ use holdfast_objstore_proto::access::{KeyPolicy, KeyValidity};
 use holdfast_objstore_s3::{identity, is_temporary_id};
 
 /// Signatures and policies separate their fields with the other characters. Policies call a sender without a key `anonymous`.
-pub(super) fn is_valid_id(id: &str) -> bool {
+pub(in crate::node) fn is_valid_id(id: &str) -> bool {
     let is_plain = id.chars().all(|c| c.is_ascii_alphanumeric() || "-_.@+".contains(c));
     (ACCESS_KEY_BYTES_MIN..=128).contains(&id.len()) && is_plain && !is_temporary_id(id) && id != "anonymous"
 }

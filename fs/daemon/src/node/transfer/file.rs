@@ -232,6 +232,12 @@ impl QuotaEntry {
     }
 }
 
+impl From<&PolicyEntry> for api::KeyPolicy {
+    fn from(PolicyEntry { dialect, document, boundary }: &PolicyEntry) -> Self {
+        Self { dialect: dialect.clone(), document: document.to_string(), boundary: boundary.as_ref().map(PolicyJson::to_string) }
+    }
+}
+
 impl KeyEntry {
     pub fn of(key: api::Key) -> anyhow::Result<Self> {
         let api::Key { access_key, secret_key, name, read_only, buckets, uid, gid, umask, policy, expires_ns, disabled, .. } = key;
@@ -268,11 +274,7 @@ impl KeyEntry {
             gid: self.gid,
             umask: self.umask.as_ref().map(|digits| u32::from_str_radix(digits, 8)).transpose().context("umask is not an octal number")?,
         };
-        let policy = self.policy.as_ref().map(|PolicyEntry { dialect, document, boundary }| api::KeyPolicy {
-            dialect: dialect.clone(),
-            document: document.to_string(),
-            boundary: boundary.as_ref().map(PolicyJson::to_string),
-        });
+        let policy = self.policy.as_ref().map(api::KeyPolicy::from);
         let key =
             api::ImportKeyRequest { settings: Some(settings), access_key: self.access_key.clone(), secret_key, policy, dry_run: false };
         Ok(Some((key, self.validity()?)))

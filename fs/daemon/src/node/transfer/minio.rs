@@ -3,8 +3,10 @@
 //! No key gets a right that it lacks in MinIO. Whatever is left out gets a note.
 
 use super::file::{BucketEntry, KeyEntry, PolicyEntry, QuotaEntry, SettingsFile, VERSION};
-use crate::node::keys::validity;
+use crate::api;
+use crate::node::keys::{is_valid_id, validity};
 use anyhow::{Context, ensure};
+use holdfast_objstore_proto::access::KeyPolicy;
 use holdfast_objstore_s3::minio_policy::{self, Holder};
 use holdfast_objstore_s3::{BucketSettings, PolicyJson};
 use serde::Deserialize;
@@ -85,8 +87,8 @@ impl Conversion {
             let policy = identities.policy(account, user, &mut notes);
             let unknown = (!identities.users.contains_key(user) && root_user != Some(user.as_str()))
                 .then(|| format!("its user {user} is not in the export; if that is the root user, name it with --minio-root-user"));
-            // Nobody needs a disabled key now, so its policy must not stop the import.
-            let unfit = revocation.zip(policy.as_ref().err()).map(|(revocation, why)| format!("{revocation}, and {why}"));
+            // Nobody needs a disabled key now, so it must not stop the import.
+            let unfit = revocation.and_then(|revocation| check_fit(id, &policy).err().map(|why| format!("{revocation}, and {why}")));
             if let Some(why) = unknown.or(unfit) {
                 self.notes.push(format!("key {id} stays behind, because {why}"));
                 let secret_key = account.secret_key.clone();
@@ -113,6 +115,15 @@ impl Conversion {
         self.withheld = Some(withheld);
         Ok(())
     }
+}
+
+/// Makes the checks that the cluster would make at the import.
+fn check_fit(id: &str, policy: &Result<PolicyEntry, String>) -> Result<(), String> {
+    if !is_valid_id(id) {
+        return Err("its id is not valid here".into());
+    }
+    let policy = api::KeyPolicy::from(policy.as_ref().map_err(String::clone)?);
+    KeyPolicy::try_from(policy).map(drop).map_err(|refusal| refusal.message)
 }
 
 fn quota(text: &str) -> Result<Option<QuotaEntry>, String> {
