@@ -1,6 +1,5 @@
 """What a copy into a team's directory and a data loader cost on a remote mount."""
 import os
-import random
 from pathlib import Path
 
 import pytest
@@ -11,7 +10,7 @@ pytestmark = pytest.mark.root
 
 
 def count(mount, name):
-    lines = run(HOLDFAST, "admin", "metrics", "--data", mount.mnt).stdout.splitlines()
+    lines = mount.run(HOLDFAST, "admin", "metrics", "--data", mount.mnt).stdout.splitlines()
     return sum(int(line.split()[1]) for line in lines if line.startswith(f"holdfast_{name}_total "))
 
 
@@ -46,10 +45,11 @@ def test_small_files_that_are_read_in_short_calls_take_one_fetch_each(lab):
     photos = {str(number): os.urandom(90_000 + 500 * number) for number in range(120)}
     for name, data in photos.items():
         Path(writer.path(name)).write_bytes(data)
-    run(HOLDFAST, "admin", "sync", writer.mnt)
+    writer.run(HOLDFAST, "admin", "sync", writer.mnt)
 
     reader = lab.mount("y")
-    names = random.Random(1).sample(sorted(photos), len(photos))
+    # In the order of their creation, the next files would be fetched ahead.
+    names = list(reversed(photos))
 
     def read(names, size):
         before = [count(reader, name) for name in ("objects_gets", "objects_get_bytes")]
