@@ -286,7 +286,7 @@ impl Opened {
             snapshot: options.snapshot.clone().map(Bytes::from),
             ledger: ledger.clone().map_or_else(Ledger::default, |memory| Ledger::new(memory)),
             legacy,
-            archives: backend.archives.clone().map(|archives| Arc::new(archives) as _),
+            archives: backend.archives.clone().map(|archives| Arc::new(archives.of_mount(&options.mountpoint)) as _),
             ..config
         };
 

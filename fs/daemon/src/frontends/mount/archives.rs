@@ -55,6 +55,12 @@ impl ArchiveDirectory {
         Self { locations: Locations::of_process(), cluster, token, encryption, locks: Arc::default() }
     }
 
+    /// For the mount at `point`.
+    pub fn of_mount(mut self, point: &Path) -> Self {
+        self.locations.mount_point = Some(point.to_owned());
+        self
+    }
+
     /// Each cluster has a directory of its own, because the mounts of two clusters may have different disk keys.
     fn own_dir(&self, location: &Path) -> PathBuf {
         location.join(format!("{:032x}", self.cluster))

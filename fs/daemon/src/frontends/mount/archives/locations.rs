@@ -14,7 +14,7 @@ const SYSTEM_DIR: &str = "/var/lib/holdfast-mounts/archives";
 /// The kernel's limit for one path.
 const LINKS_MAX: usize = 40;
 
-/// The slowest thing that a path leads through, from the best to the worst.
+/// From the best to the worst. A path has the worst one that it leads through.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Medium {
     Local,
@@ -30,6 +30,8 @@ pub(super) struct Locations {
     /// The last resort. Any user can create it, so it counts only if it belongs to `uid` alone.
     spare: PathBuf,
     uid: u32,
+    /// A stop unmounts it before it saves, but the next mount would hide what lies below it.
+    pub mount_point: Option<PathBuf>,
 }
 
 impl Locations {
@@ -43,7 +45,7 @@ impl Locations {
         let mut own = Vec::from_iter(named(VARIABLE).into_iter().chain(default));
         own.dedup();
 
-        Self { own, spare: format!("/var/tmp/holdfast-archives-{uid}").into(), uid }
+        Self { own, spare: format!("/var/tmp/holdfast-archives-{uid}").into(), uid, mount_point: None }
     }
 
     /// Every directory that may have archives.
@@ -73,48 +75,47 @@ impl Locations {
 
     /// The directories on the best medium, in the order of preference.
     fn usable(&self, table: &[MountLine]) -> Vec<PathBuf> {
-        let all = Vec::from_iter(self.own.iter().chain([&self.spare]).map(|dir| (medium_of(dir, table), dir)));
+        let point = self.mount_point.as_ref().map(|point| resolve(point, table));
+        let medium_of = |dir: &Path| {
+            let of = |at: &Path| if point.as_deref() == Some(at) { Medium::Holdfast } else { medium_at(at, table) };
+            resolve(dir, table).ancestors().map(of).fold(Medium::Local, Medium::max)
+        };
+
+        let all = Vec::from_iter(self.own.iter().chain([&self.spare]).map(|dir| (medium_of(dir), dir)));
         let best = all.iter().map(|(medium, _)| *medium).min().filter(|best| *best != Medium::Holdfast);
         all.into_iter().filter(|(medium, _)| Some(*medium) == best).map(|(_, dir)| dir.clone()).collect()
     }
 }
 
-fn medium_of_type(fs_type: &str) -> Medium {
-    match fs_type {
-        "fuse.holdfast" | "fuseblk.holdfast" => Medium::Holdfast,
-        "nfs" | "nfs4" | "cifs" | "smb3" => Medium::Network,
+/// `Local` unless another kind of filesystem is mounted at that very path.
+fn medium_at(at: &Path, table: &[MountLine]) -> Medium {
+    match table.iter().rfind(|line| line.at == at).map(|line| line.fs_type.as_str()) {
+        Some("fuse.holdfast" | "fuseblk.holdfast") => Medium::Holdfast,
+        Some("nfs" | "nfs4" | "cifs" | "smb3") => Medium::Network,
         _ => Medium::Local,
     }
 }
 
 /// Follows the symbolic links of an absolute path, up to the first filesystem that is not local.
-fn medium_of(path: &Path, table: &[MountLine]) -> Medium {
-    let mut path = path.to_owned();
-    'links: for _ in 0..LINKS_MAX {
-        let (mut reached, mut parts) = (PathBuf::new(), path.components());
-        while let Some(part) = parts.next() {
-            if part == Component::ParentDir {
-                reached.pop();
-                continue;
-            }
-            reached.push(part);
-
-            // Below a network filesystem, a mount point still shows in the table.
-            let medium_at =
-                |at: &Path| table.iter().rfind(|line| line.at == at).map_or(Medium::Local, |line| medium_of_type(&line.fs_type));
-            if medium_at(&reached) != Medium::Local {
-                return reached.join(parts.as_path()).ancestors().map(medium_at).max().unwrap_or(Medium::Network);
-            }
-
-            if let Ok(target) = fs::read_link(&reached) {
-                reached.pop();
-                path = reached.join(target).join(parts.as_path());
-                continue 'links;
-            }
+fn resolve(path: &Path, table: &[MountLine]) -> PathBuf {
+    let (mut reached, mut rest, mut links) = (PathBuf::new(), path.to_owned(), 0);
+    loop {
+        let mut parts = rest.components();
+        match parts.next() {
+            None => return reached,
+            Some(Component::ParentDir) => _ = reached.pop(),
+            Some(part) => reached.push(part),
         }
-        break;
+        rest = parts.as_path().to_owned();
+        if medium_at(&reached, table) != Medium::Local {
+            return reached.join(rest);
+        }
+
+        if let Some(target) = fs::read_link(&reached).ok().filter(|_| links < LINKS_MAX) {
+            reached.pop();
+            (rest, links) = (target.join(&rest), links + 1);
+        }
     }
-    Medium::Local
 }
 
 #[cfg(test)]
@@ -140,13 +141,16 @@ mod tests {
         let [home, cluster, spare] = ["home", "cluster", "spare"].map(|name| top.join(name));
         symlink("spare/../cluster/alice", &home).unwrap();
         let own = home.join(".local/state");
-        let locations = Locations { own: vec![own.clone()], spare: spare.clone(), uid: 0 };
+        let locations = Locations { own: vec![own.clone()], spare: spare.clone(), uid: 0, mount_point: None };
         let usable = |of_home, of_other| locations.usable(&table(&[(cluster.as_path(), of_home), (top.join("other").as_path(), of_other)]));
 
         assert_eq!(usable("ext4", "fuse.holdfast"), [own.as_path(), spare.as_path()]);
         for fs_type in ["fuse.holdfast", "fuseblk.holdfast", "nfs4"] {
             assert_eq!(usable(fs_type, "ext4"), [spare.as_path()], "{fs_type}");
         }
+
+        let unmounted = Locations { mount_point: Some(home.clone()), ..locations.clone() };
+        assert_eq!(unmounted.usable(&[]), [spare.as_path()]);
 
         let diskless = |below: &Path| locations.usable(&table(&[(Path::new("/"), "nfs4"), (below, "fuse.holdfast")]));
         assert_eq!((diskless(&home), diskless(&top)), (vec![spare.clone()], Vec::new()));
