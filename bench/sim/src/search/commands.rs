@@ -76,7 +76,7 @@ changes! {
     TopologyChange: Zone OsdClass BucketClass BucketFastClass Compress;
     VersionChange: Delete Header Retention LegalHold Restore RestoreAs;
     HistoryChange: IndexNames Finish MarkIncomplete Walk Separate Purge WriteRefused;
-    S3Change: CreateKey NewBuckets DisksEncrypted ReplaceKey CopyKeys;
+    S3Change: CreateKey NewBuckets DisksEncrypted ReplaceKey CopyKeys ReplaceWholeKey NoteKeyUses;
     WriteMode: Claimed At Append;
     RangeContent: Unchanged Hole Copy;
 }
