@@ -127,7 +127,7 @@ def test_versions_name_their_callers_to_administrators_and_to_keys_that_may_read
 
     lister = policy_key(c, ("Allow ListBucket ListBucketVersions", "who"))
     for key, expected in [(writer, [writer[0], c.keys[0]]), (lister, [])]:
-        assert not page.sign_in(c.console, key)
+        assert not page.sign_in(console_url(c), key)
         assert shown() == expected
 
 

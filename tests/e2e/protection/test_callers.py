@@ -72,10 +72,12 @@ def watch(node):
     return node
 
 
-def check_callers(node, mount):
+def check_callers(work, node, mount):
     """Returns the callers of the changes through the mount."""
-    os.chmod(Path(mount.work).parent, 0o711)
-    os.chmod(mount.work, 0o711)
+    for directory in Path(mount.mnt).parents:
+        if directory.is_relative_to(work):
+            directory.chmod(0o711)
+
     top = Path(mount.path("top"))
     run("sh", "-ec", "umask 0; mkdir -p top/old; cd top; for f in removed appended cut private mapped old/file; do echo text > $f; done; "
         f"chown {ALICE} private removed", cwd=top.parent)
@@ -115,13 +117,14 @@ def check_callers(node, mount):
 @pytest.mark.parametrize("backend", backends.BACKENDS)
 def test_queued_changes_writeback_and_restores_name_their_user(work, backend):
     with backends.running(backend, work, osds=1) as c:
-        assert not any("token" in caller for caller in check_callers(watch(c), c))
+        assert not any("token" in caller for caller in check_callers(work, watch(c), c))
 
         before = events(c, "--all", "--attributes")
         c.kill()
         assert events(c.start(), "--all", "--attributes") == before
 
 
+@pytest.mark.full
 def test_on_several_hosts_administrators_see_the_host_and_the_token(work):
     with Site(work) as site:
         nodes = site.three_voters()
@@ -129,7 +132,7 @@ def test_on_several_hosts_administrators_see_the_host_and_the_token(work):
         follower = watch(next(node for node in nodes if Path(node.work).name == host))
         mount = site.mount("m", "abc", "home", site.token(follower, "create", "desks", "--client", "--bucket", "home")).start()
 
-        callers = check_callers(follower, mount)
+        callers = check_callers(work, follower, mount)
 
         assert {(caller["host"], caller["token_name"]) for caller in callers} == {(socket.gethostname(), "desks")}
         line = cli(follower, "events", "home", "--user", BOB, "--path", "top/removed").stdout.splitlines()[1]
