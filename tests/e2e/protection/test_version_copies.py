@@ -9,6 +9,7 @@ import pytest
 from cluster import HOLDFAST, run
 from support import version_history
 from support.loopback import Site, cli
+from support.servers import etcd_servers
 from support.version_history import HOME, keep, versions
 
 pytestmark = pytest.mark.root
@@ -82,3 +83,25 @@ def test_a_user_of_a_remote_mount_copies_only_its_own_versions_within_its_rights
         cli(a, "quota", "set", "home", "--user", ALICE, "--bytes", "6M")
         assert "quota" in restore_as(ALICE, team / "secret", "--to", team / "again", check=False).stderr
         assert os.listdir(team) == ["old"] and os.listdir(closed) == []
+
+
+@pytest.mark.full
+def test_a_large_file_on_etcd_and_a_store_is_appended_to_and_copied_under_a_quota_without_versions(work):
+    with etcd_servers.Site(work) as site:
+        site.start_etcd()
+        site.start_store()
+        c = site.process().start()
+        file, body = Path(c.path("large")), LARGE * 14
+        file.write_bytes(body)
+        cli(keep(c), "quota", "set", "home", "--bytes", "150M", "--live-only")
+        for _ in range(3):
+            version_history.finish(c)
+            with open(file, "ab") as appended:
+                appended.write(b"more")
+
+        versions("restore", file, "--to", c.path("first"), "--version-id", "null")
+        assert "quota" in versions("restore", file, "--to", c.path("second"), check=False).stderr
+        c.restart()
+        assert Path(c.path("first")).read_bytes() == body and file.read_bytes() == body + b"more" * 3
+        assert json.loads(cli(c, "quota", "list", "--json").stdout)[0]["bytes"] == 2 * len(body) + 12
+        cli(c, "meta", "check")
