@@ -12,6 +12,7 @@ import pytest
 
 from cluster import wait_for
 from support.clocks import Clock
+from support.manual import confirming_terminal
 from support.s3.access import assume_role, client, command, gateway, http, key_command, outcome, post_form
 from support.s3.calls import code, set_versioning
 from support.s3.links import listed, share
@@ -265,7 +266,13 @@ def test_the_command_counts_private_files_and_refuses_bad_input(c, work):
     assert "--uid" in refusal("home:/modes", "--upload") and "--upload" in refusal("home:/modes", "--uid", "5")
     assert "must expire" in refusal("home:/modes", expires="never") and "--expires" in refusal("home:/modes", expires="2001-01-01")
     assert "HTTPS" in refusal("home:/modes", url="http://example.com") and "--url" in refusal("home:/modes", url="https://a.org/b")
+    arguments = ["share", "home:/modes", "--expires", "7d", "--url", "https://example.com"]
+    with confirming_terminal(b"no") as terminal:
+        assert "nothing was changed" in key_command(c, *arguments, stdin=terminal, check=False).stderr
     assert key_command(c, "list").stdout == before
+    with confirming_terminal() as terminal:
+        confirmed = key_command(c, *arguments, "--json", stdin=terminal)
+    assert "3 of 4 files" in confirmed.stderr and "shared.html#" in json.loads(confirmed.stdout)["url"]
 
     link = share(c, c.path("modes"), "--yes", expires="1 week")
     assert link.url.startswith("https://console.example.com/_console/shared.html#")
