@@ -96,8 +96,8 @@ def test_a_link_needs_level_10_and_reaches_no_replica(work):
     with migrated(work, "nodes9") as c:
         c.start()
         target = c.second_site().start()
-        share = ["key", "share", f"{REPLICA}:/", "--expires", "1d", "--url", "https://example.com", "--yes"]
-        assert "holdfast admin upgrade" in c.cli(*share, check=False).stderr
+        share = ["key", "share", "--expires", "1d", "--url", "https://example.com", "--yes"]
+        assert "holdfast admin upgrade" in c.cli(*share, "home:/", check=False).stderr
 
         def copied():
             target.cli("replica", "sync", REPLICA)
@@ -106,6 +106,6 @@ def test_a_link_needs_level_10_and_reaches_no_replica(work):
         count = copied()
         for site in [c, target]:
             site.cli("admin", "upgrade")
-        assert "shared.html#" in c.cli(*share).stdout
+        assert "shared.html#" in c.cli(*share, "home:/").stdout
         assert copied() == count and withheld(c) == []
-        assert "is a replica" in target.cli(*share, check=False).stderr
+        assert "is a replica" in target.cli(*share, f"{REPLICA}:/", check=False).stderr
