@@ -83,6 +83,8 @@ class Rig:
     def costs(self, tool: str) -> dict[str, float]:
         self.node.restart()
         with self.mount() as mount:
+            # This waits until the restarted leader serves.
+            os.stat(mount.path("tree"))
             calls = counter(mount, "rpc_calls")
             memory = memory_mib(self.node, "VmRSS")
             Path(f"/proc/{self.node.process.pid}/clear_refs").write_text("5")

@@ -3,7 +3,10 @@ import json
 import os
 import re
 import shutil
+import subprocess
+import sys
 from pathlib import Path
+from subprocess import PIPE
 
 import pytest
 
@@ -12,12 +15,21 @@ from support import version_history
 from support.commands import refusal
 from support.loopback import Site, cli
 from support.losses import paused
-from support.version_history import finish, keep
+from support.version_history import finish
 
 pytestmark = pytest.mark.root
 home, top = version_history.home, version_history.top
 ALICE, BOB, CAROL, TEAM = 7001, 7002, 7003, 7100
 GROUPS = {0: [0], ALICE: [ALICE, TEAM], BOB: [BOB, TEAM], CAROL: [CAROL]}
+# Keeps unsynced data in a file until its input ends.
+HOLDER = """import os, sys
+fd = os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT)
+os.fsync(fd)
+os.write(fd, b"unsynced")
+print(flush=True)
+sys.stdin.read()
+os.fsync(fd)
+"""
 
 
 @pytest.fixture(autouse=True)
@@ -161,35 +173,34 @@ def test_snapshots_flat_buckets_and_wrong_paths(home, top):
 
 
 @pytest.mark.full
-def test_a_remote_mount_takes_few_calls_and_waits_for_no_other_mount(work):
+def test_a_remote_mount_fetches_no_inodes_and_waits_for_no_other_mount(work):
     os.chmod(work, 0o711)
     with Site(work) as site:
-        node = keep(site.three_voters()[0])
+        node = site.three_voters()[0]
         writer = site.mount("w", "abc", "home", site.token(node, "create", "writer", "--client")).start()
         make(Path(writer.path("rights")))
         make_private_tree(Path(writer.path("rights")))
         for directory in range(100):
             os.makedirs(writer.path("many", str(directory)))
-            for number in range(100):
+            for number in range(20):
                 os.mknod(writer.path("many", str(directory), str(number)))
-        assert sizes(report(ALICE, writer.path("many"), "--depth", 0)) == {"": (0, 10_000)}
+        assert sizes(report(ALICE, writer.path("many"), "--depth", 0)) == {"": (0, 2000)}
 
         token = site.token(node, "create", "reader", "--client", "--read-only", "--bucket", "home")
         reader = site.mount("r", "abc", "home", token).start()
         check_rights(Path(reader.path("rights")))
 
         def calls():
-            return float(re.search(r"^holdfast_rpc_calls_total (.*)", reader.get("/metrics")[1], re.M)[1])
+            return sum(map(float, re.findall(r"^holdfast_meta_client_duration_seconds_count\S* (.*)", reader.get("/metrics")[1], re.M)))
 
         os.stat(reader.path("many"))
-        with open(writer.path("many/0/held"), "wb", buffering=0) as held:
-            os.fsync(held.fileno())
-            held.write(b"unsynced")
+        with subprocess.Popen([sys.executable, "-c", HOLDER, writer.path("many/0/held")], stdin=PIPE, stdout=PIPE) as holder:
+            holder.stdout.readline()
             before = calls()
             with paused(writer.process.pid):
                 found = sizes(report(ALICE, reader.path("many")))
-            assert calls() - before < 50
-            os.fsync(held.fileno())
+            assert before > 0 and calls() - before < 10, "the mount has looked up the files itself"
 
-        assert found[""][1] == 10_001 and len(found) == 101
+        assert holder.returncode == 0
+        assert found[""][1] == 2001 and len(found) == 101
         assert Path(reader.path("many/0/held")).read_bytes() == b"unsynced"

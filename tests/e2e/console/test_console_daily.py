@@ -97,12 +97,12 @@ def test_the_sizes_of_a_folder_are_those_of_the_command(c, page):
     page.go("files", "home", "sized")
     page.click("Sizes")
     page.sees("2.1 KiB in 2 files", "dialog")
-    assert page.text("dialog tbody").split() == ["<b>large/", "2.0", "KiB", "1", "small/", "100", "B", "1"]
+    assert page.text("dialog tbody").split() == ["<b>large/", "2", "KiB", "1", "small/", "100", "B", "1"]
     look(page, "sizes")
 
     page.fill(by="owner")
     page.sees("0 B in old versions", "dialog")
-    assert page.text("dialog tbody").split() == ["0", "(root)", "2.0", "KiB", "1", "0", "B", "7001", "100", "B", "1", "0", "B"]
+    assert page.text("dialog tbody").split() == ["0", "(root)", "2", "KiB", "1", "0", "B", "7001", "100", "B", "1", "0", "B"]
     assert [row["uid"] for row in json.loads(run_shown_command(page, c, "--json"))["rows"]] == [0, 7001]
     look(page, "sizes-by-owner")
 

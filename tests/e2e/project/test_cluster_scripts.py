@@ -43,6 +43,7 @@ def test_the_files_job(work):
 
 @pytest.mark.full
 def test_the_du_job_needs_a_fraction_of_the_calls_of_du(work):
+    os.chmod(work, 0o711)
     report = job("du", work, "--files", 10_000, "--rounds", 1)
     assert 5 * report["holdfast"]["calls"] <= report["du"]["calls"] and report["holdfast"]["neighbour_ms"]["max"] > 0, report
 

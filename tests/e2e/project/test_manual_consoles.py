@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from cluster import AWS, HOLDFAST, run, wait_for
+from support import daily_questions
 from support.loopback import SUBNET, Site, cli, status_when, voters
 from support.manual import CONTENT, Reader, confirming_terminal, one_host
 from support.s3.access import client, create_key, http, outcome
@@ -111,6 +112,18 @@ def test_getting_a_deleted_file_back(work: str) -> None:
         terminal = Terminal(reader)
         for heading in ["From a version", "From a snapshot"]:
             assert replay("use/undelete.md", heading, terminal) == "draft\n"
+
+
+def test_the_daily_questions(work: str) -> None:
+    os.chmod(work, 0o711)
+    with one_host(work, HOLDFAST_TEST_FOLDERS_ARE_DEVICES="1") as reader:
+        def blur(text):
+            return daily_questions.blur(text.replace(work, ""))
+
+        def compare(heading, repeat_seconds):
+            replay(daily_questions.PAGE, heading, Terminal(reader), repeat_seconds, blur)
+
+        daily_questions.ask(daily_questions.headings(), reader.enter, compare)
 
 
 def test_forming_and_monitoring_several_hosts(work):

@@ -122,9 +122,9 @@ class Reader(Cluster):
 
 
 @contextlib.contextmanager
-def one_host(work: str) -> Iterator[Reader]:
+def one_host(work: str, **env: str) -> Iterator[Reader]:
     """The cluster of deploy/one-host.md, without systemd. tests/e2e/systemd has the real one."""
-    reader = Reader(work, "mnt/disk1/holdfast", "srv/files", HOLDFAST_DATA=f"{work}/mnt/disk1/holdfast")
+    reader = Reader(work, "mnt/disk1/holdfast", "srv/files", HOLDFAST_DATA=f"{work}/mnt/disk1/holdfast", **env)
     init, enable, _ = (command for _, command, _ in steps("deploy/one-host.md", "Set up the service"))
     try:
         reader.enter(f"mkdir -p /mnt/disk{{1..6}}\n{init}\n{enable}")
