@@ -86,7 +86,9 @@ async fn flash_rig() -> Rig {
 }
 
 fn mebibytes(rig: &Rig) -> Vec<u32> {
-    rig.fake.stripes().iter().map(|stripe| stripe.len >> 20).collect()
+    let mut found = Vec::from_iter(rig.fake.stripes().iter().map(|stripe| stripe.len >> 20));
+    found.sort_unstable();
+    found
 }
 
 #[tokio::test]
@@ -103,7 +105,7 @@ async fn a_direct_stream_to_flash_fills_stripes_without_a_copy() {
 
     soon(mount.fsync(file.1, false)).await.unwrap();
     rig.fake.crash();
-    assert_eq!((mebibytes(&rig), mount.dirty_bytes(), mount.metrics().vfs_copied.get()), (vec![4, 4, 2], 0, 0));
+    assert_eq!((mebibytes(&rig), mount.dirty_bytes(), mount.metrics().vfs_copied.get()), (vec![2, 4, 4], 0, 0));
 
     let other = rig.mount().await;
     let node = other.find(holdfast_fs_vfs::ROOT, "f").await.unwrap().attr.node;
@@ -131,7 +133,11 @@ async fn a_held_stream_waits_behind_two_stripes_and_a_failure_leaves_no_hole() {
     drop(busy);
     let results = [soon(last).await.map(drop), soon(mount.fsync(file.1, false)).await];
     assert!(results.contains(&Err(Error::Io)));
-    assert_eq!(mount.size(file.0).await, MIB as u64);
+
+    // The failure meets any of the three stripes, and the file ends there.
+    let kept = (mount.size(file.0).await >> 20) as u8;
+    assert!([1, 5, 9].contains(&kept), "{kept} MiB");
+    assert!(mount.all(file.0).await == (1..=kept).flat_map(|byte| vec![byte; MIB]).collect::<Vec<u8>>());
 }
 
 #[tokio::test]
