@@ -114,6 +114,7 @@ fn random_changes_keep_their_callers_until_the_bucket_is_deleted() {
         let dir = w.dir(root, "a");
         let (mut here, mut there) = ("a", "b");
         let mut expected = BTreeMap::<String, u32>::new();
+        let mut movers = Vec::<u32>::new();
 
         // Every step has a user of its own.
         for uid in 1..40 {
@@ -145,6 +146,7 @@ fn random_changes_keep_their_callers_until_the_bucket_is_deleted() {
                         Command::Rename { from_dir: root, from: name(here), to_dir: root, to: name(there), mode: RenameMode::Replace };
                     run_as(&mut w, &[Some(uid)], rename);
                     std::mem::swap(&mut here, &mut there);
+                    movers.push(uid);
                 }
                 (_, found) => {
                     let command = match found {
@@ -173,8 +175,10 @@ fn random_changes_keep_their_callers_until_the_bucket_is_deleted() {
         for (path, uid) in &expected {
             assert_eq!(version_by(&w, path), Some(*uid), "seed {seed}: the version of {path}");
             if path.split_once('/').is_some_and(|(parent, entry)| parent == here && w.look(dir, entry).is_some()) {
-                let last = events.iter().rfind(|event| event.path == name(path) && event.content.is_some()).unwrap();
-                assert_eq!(uid_of(last.details.caller.as_ref()), Some(*uid), "seed {seed}: the event of {path}");
+                // A late walk reports a file once more, in the name of the user who has renamed its directory.
+                let arrivals = events.iter().filter(|event| event.path == name(path) && event.content.is_some());
+                let mut users = arrivals.map(|event| uid_of(event.details.caller.as_ref()).unwrap());
+                assert_eq!(users.rfind(|user| user == uid || !movers.contains(user)), Some(*uid), "seed {seed}: the event of {path}");
             }
         }
 
