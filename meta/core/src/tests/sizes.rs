@@ -45,6 +45,7 @@ fn lines(page: &SizePage) -> Vec<String> {
 fn a_step_reads_a_bounded_number_of_rows_in_a_directory_of_any_size() {
     let mut world = World::new();
     let root = world.tree.root;
+    world.checked = false;
     let [files, directories] = ["files", "directories"].map(|entry| world.dir(root, entry));
     for number in 0..1000 {
         world.file(files, &number.to_string());
@@ -53,7 +54,8 @@ fn a_step_reads_a_bounded_number_of_rows_in_a_directory_of_any_size() {
 
     let (page, rows_max) = finish(&mut world, query(STRANGER, root, "", false), 16);
     assert_eq!(lines(&page), ["/directories 0 0 0", "/files 1000 0 0"]);
-    assert!(rows_max <= 2 * 16 + 16, "a step has read {rows_max} rows");
+    // Each file costs its name, its inode, and the inode of the directory that was created after it.
+    assert!(rows_max <= 3 * 16 + 16, "a step has read {rows_max} rows");
 }
 
 #[test]

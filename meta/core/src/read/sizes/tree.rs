@@ -3,13 +3,17 @@
 use super::{Step, live_file, names, prefix_of};
 use crate::files::dir;
 use crate::files::paths::PATH_BYTES_MAX;
+use crate::read::inode_of_key;
 use crate::state::fail::{Done, invalid};
 use crate::state::keys;
-use crate::state::record::{CookieRecord, decode};
+use crate::state::record::{CookieRecord, Inode, decode};
 use crate::tracking::versions::tree::{may_list, may_search};
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::{Kind, MetaError, Name, SizeCursor, SizeGroup, SkipReason};
+use holdfast_objstore_proto::meta::{Kind, MetaError, Name, SizeCursor, SizeGroup, SkipReason, SnapshotTag};
 use std::ops::ControlFlow;
+
+/// One scan reads inodes whose numbers are at most this far apart. Programs that create files at the same time leave such gaps.
+const GAP_MAX: u64 = 8;
 
 /// A directory on the way to the walk's position.
 #[derive(Clone, Copy)]
@@ -46,7 +50,7 @@ impl Step<'_> {
     pub(super) fn count_tree(&mut self) -> Done<Option<SizeCursor>> {
         let (target, kind) = self.target()?;
         if kind != Kind::Dir {
-            self.count_file(Name::new(), target)?;
+            self.count_files(&Name::new(), vec![target])?;
             return Ok(None);
         }
 
@@ -63,9 +67,8 @@ impl Step<'_> {
             self.left -= entries.len().max(1);
 
             let group = self.group_of(&path);
-            for (_, entry) in entries.iter().filter(|(_, entry)| entry.kind != Kind::Dir) {
-                self.count_file(group.clone(), entry.ino)?;
-            }
+            let files = entries.iter().filter(|(_, entry)| entry.kind != Kind::Dir).map(|(_, entry)| entry.ino);
+            self.count_files(&group, files.collect())?;
 
             let Some((cookie, last)) = entries.last() else { continue };
             if is_full || last.kind == Kind::Dir {
@@ -133,10 +136,40 @@ impl Step<'_> {
         Ok(Some(Level { dir, path_bytes: path.len(), after: 0 }))
     }
 
-    fn count_file(&mut self, group: Name, ino: InodeId) -> Done<()> {
-        let inode = dir::inode(self.kv, ino)?;
-        let bytes = if inode.kind() == Kind::File { inode.size } else { 0 };
-        self.count(group, inode.uid, (inode.nlink > 1).then_some(ino), live_file(bytes));
+    fn count_files(&mut self, group: &Name, mut files: Vec<InodeId>) -> Done<()> {
+        files.sort_unstable();
+        files.dedup();
+
+        // A snapshot's view cannot scan across inodes.
+        let gap_max: u64 = if SnapshotTag::of_inode(self.query.user.top).is_some() { 0 } else { GAP_MAX };
+        for run in files.chunk_by(|a, b| b.0 - a.0 <= gap_max) {
+            for (ino, inode) in self.inodes(run)? {
+                let bytes = if inode.kind() == Kind::File { inode.size } else { 0 };
+                self.count(group.clone(), inode.uid, (inode.nlink > 1).then_some(ino), live_file(bytes));
+            }
+        }
         Ok(())
+    }
+
+    /// `run` has ascending numbers that are close together. One scan spares a search of the database for each.
+    fn inodes(&self, run: &[InodeId]) -> Done<Vec<(InodeId, Inode)>> {
+        let (first, last) = match *run {
+            [] => return Ok(Vec::new()),
+            [ino] => return Ok(vec![(ino, dir::inode(self.kv, ino)?)]),
+            [first, .., last] => (first, last),
+        };
+
+        let mut found = Vec::with_capacity(run.len());
+        self.kv.scan(&keys::inode(first), &keys::inode(InodeId(last.0.saturating_add(1))), &mut |key, value| {
+            if let Some(ino) = inode_of_key(key).filter(|ino| run.binary_search(ino).is_ok()) {
+                found.push(decode::<Inode>(value).map(|inode| (ino, inode)));
+            }
+            ControlFlow::Continue(())
+        })?;
+
+        if found.len() < run.len() {
+            return Err(MetaError::Stale.into());
+        }
+        Ok(found.into_iter().collect::<Result<Vec<_>, _>>()?)
     }
 }

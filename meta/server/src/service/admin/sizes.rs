@@ -12,7 +12,9 @@ use holdfast_objstore_proto::meta::{
 use std::sync::Arc;
 
 /// Names in one view of the state. Another request waits for one such step, which costs less than a page of a directory.
-pub(crate) const STEP_ITEMS: usize = 128;
+const STEP_ITEMS: usize = 128;
+/// A miss in the cache loads the rows of several steps, because each load costs an abandoned read and two changes of thread.
+pub(crate) const LOAD_ITEMS: usize = 8 * STEP_ITEMS;
 /// Steps in one page. A million files then take about 130 round trips.
 const PAGE_STEPS_MAX: usize = 64;
 /// A page with many groups ends after the step that reaches this size.

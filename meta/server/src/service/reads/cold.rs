@@ -1,6 +1,6 @@
 //! Which rows each request reads, so that another thread can load them when they are not cached.
 
-use crate::service::admin::sizes::STEP_ITEMS;
+use crate::service::admin::sizes::LOAD_ITEMS;
 use crate::service::core::Core;
 use crate::service::delegations::prefetch::START_BYTES;
 use crate::state::Preloaded;
@@ -96,7 +96,7 @@ impl Rows<'_> {
             }
             Rows::Sizes(query) => {
                 let query = query.clone();
-                unused(move |kv| read::sizes(kv, &query, STEP_ITEMS))
+                unused(move |kv| read::sizes(kv, &query, LOAD_ITEMS))
             }
             Rows::Events(bucket, from) => unused(move |kv| events::stored_from(kv, bucket, from, usize::MAX)),
             Rows::EventPage(bucket, start) => unused(move |kv| events::page(kv, bucket, start)),
