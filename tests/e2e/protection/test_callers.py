@@ -177,6 +177,7 @@ def test_each_s3_change_names_its_key_and_filters_select_events(shared):
     assert selected("--since", f"@{between}") == [("removed", "a/first")]
 
     assert "no event matches" in cli(shared, "events", bucket, "--user", "no such user").stderr
+    assert "not at a mount point" in cli(shared, "events", bucket, "--path", "/mnt/a/copy").stderr
     assert "root of the bucket" in refusal(shared, "events", bucket, "--path", "../a")
     assert all(cli(shared, "events", bucket, *flags, check=False).returncode == 2 for flags in [("--since", "soon"), ("--user", "")])
 

@@ -50,10 +50,10 @@ pub async fn run(args: Events) -> anyhow::Result<()> {
         if !page.has_more {
             if !args.follow {
                 if filter.is_set() && !has_found && !args.json {
-                    eprintln!(
-                        "no event matches; `holdfast bucket set {} --keep-events 7d` keeps those of a week from now on",
-                        request.bucket
-                    );
+                    eprintln!("no event matches among those that the bucket still keeps; see --keep-events of `holdfast bucket set`");
+                    if args.path.is_some() {
+                        eprintln!("--path starts at the root of the bucket, not at a mount point");
+                    }
                 }
                 return Ok(());
             }
