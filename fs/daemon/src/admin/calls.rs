@@ -264,7 +264,7 @@ async fn delete_key(r: api::DeleteKeyRequest, process: &Process) -> Result<api::
     Ok(process.cluster()?.keyring.delete(r.key.trim()).await?)
 }
 
-call!(api::PlanFolderLinkRequest, Process, plan_link, |_| Need::Full.reading());
+call!(api::PlanFolderLinkRequest, Process, plan_link, |r| Need::read(&r.bucket).reading());
 async fn plan_link(r: api::PlanFolderLinkRequest, process: &Process) -> Result<api::FolderLinkPlan> {
     process.cluster()?.keyring.plan_link(r).await
 }

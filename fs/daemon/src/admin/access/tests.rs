@@ -63,7 +63,8 @@ fn messages() -> Vec<Vec<u8>> {
 
 /// The names of the methods with a valid request that meets the condition.
 fn methods_where(condition: impl Fn(Policy) -> bool) -> BTreeSet<&'static str> {
-    let messages = messages();
+    // A link needs a lifetime, which is its fifth field.
+    let messages = [messages(), vec![vec![5 << 3, 1]]].concat();
     let meets = |method: &&Method| messages.iter().filter_map(|message| (method.policy)(message).ok()).any(&condition);
     PUBLISHED.iter().filter(meets).map(|method| &method.path[api::SERVICE_PATH.len()..]).collect()
 }
