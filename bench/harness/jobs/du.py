@@ -19,7 +19,7 @@ from pathlib import Path
 
 from cluster import HOLDFAST, run
 
-from .common import LIMIT_SECONDS, Holdfast, Report, beside, counter, cpu_seconds, in_turns, memory_mib, positive, seconds
+from .common import LIMIT_SECONDS, Holdfast, Report, beside, counter, cpu_seconds, in_turns, memory_mib, positive, seconds, wait_until_idle
 from .files import Files
 from .setups import LoopbackMount, on_loopback
 
@@ -85,6 +85,7 @@ class Rig:
         with self.mount() as mount:
             # This waits until the restarted leader serves.
             os.stat(mount.path("tree"))
+            wait_until_idle([self.node], IDLE_SECONDS)
             calls = counter(mount, "rpc_calls")
             memory = memory_mib(self.node, "VmRSS")
             Path(f"/proc/{self.node.process.pid}/clear_refs").write_text("5")
@@ -106,6 +107,7 @@ class Rig:
 
     def neighbour_ms(self, tool: str | None) -> Report:
         self.node.restart()
+        wait_until_idle([self.node], IDLE_SECONDS)
         with self.mount() as mount, self.mount() as neighbour, probing(neighbour.path("tree")) as report:
             if tool:
                 self.walk(tool, mount)
