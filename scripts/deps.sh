@@ -17,7 +17,7 @@
 #   mpi                MPICH
 #   qemu-img           QEMU's tools for disk images
 #   kernel             QEMU and cryptsetup
-#   exports            QEMU, and a Debian root with the NFS and SMB servers, if this user is root
+#   exports            QEMU, and a Debian root with the NFS and SMB servers and keepalived, if this user is root
 #   arm64              QEMU, a cross compiler, and the kernel and programs of an arm64 guest
 #   systemd            a Debian root with systemd, if this user is root
 #   kubernetes-tests   the set `kubernetes`, if this user can install it
@@ -302,7 +302,7 @@ if wants systemd && [ "$(id -u)" = 0 ]; then
   bootstrap_root debian-root openssh-server,openssh-client,sudo,rsync,acl,xfsprogs,$MANUAL_PROGRAMS
 fi
 if wants exports && [ "$(id -u)" = 0 ]; then
-  bootstrap_root exports-root kmod,iproute2,procps,python3,nfs-kernel-server,nfs-ganesha,nfs-ganesha-vfs,samba,cifs-utils
+  bootstrap_root exports-root kmod,iproute2,procps,python3,nfs-kernel-server,keepalived,nfs-ganesha,nfs-ganesha-vfs,samba,cifs-utils
 fi
 if wants cluster-peers; then
   # Ceph's telemetry is a module of its manager, which the benchmark never starts. GlusterFS has none.

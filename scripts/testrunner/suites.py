@@ -84,6 +84,7 @@ LONG = [
     Suite("kernel-search", e2e("kernel_search"), workers=1),
     Suite("arm64", ("tests/kernel/test_arm64*",), workers=1, tools=("arm64",)),
     Suite("exports", ("tests/kernel/test_kernel_clients*",), workers=1, tools=("exports",)),
+    Suite("nfs-failover", ("tests/kernel/test_nfs_failover*",), workers=1, tools=("exports",)),
     Suite("kernel-oldest-threads", ("tests/kernel/*[[-]no_io_uring*",), workers=1, tools=("kernel",)),
     Suite("kernel-oldest-ring", ("tests/kernel/*[[-]5.10*",), workers=1, tools=("kernel",)),
     Suite("kernel-remote", ("tests/kernel/*[[]remote*",), workers=1, tools=("kernel",)),

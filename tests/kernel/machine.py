@@ -39,13 +39,16 @@ def output(*command: str | Path, cwd: Path | None = None) -> str:
     return subprocess.run(command, cwd=cwd, check=True, stdout=subprocess.PIPE, text=True, timeout=2400).stdout
 
 
-def emulator(kernel: Path, arguments: str, cpu: str = "Westmere", memory_mib: int = 1024) -> list[str | Path]:
-    """The command for a machine without devices. Without Westmere's AES instructions, TLS is very slow."""
+def emulator(kernel: Path, arguments: str, cpu: str = "Westmere", memory_mib: int = 1024, has_real_time: bool = False) -> list[str | Path]:
+    """The command for a machine without devices. Without Westmere's AES instructions, TLS is very slow.
+
+    A machine that holds a lease of a process outside it needs the real time.
+    """
     return [
         "qemu-system-x86_64", "-accel", "tcg", "-cpu", cpu, "-m", str(memory_mib),
         "-nodefaults", "-nic", "none", "-display", "none", "-no-reboot",
         # The guest's clock counts instructions while it is busy, so other work on the host cannot make it miss a deadline.
-        "-icount", "shift=1",
+        *([] if has_real_time else ["-icount", "shift=1"]),
         "-kernel", next(kernel.glob("boot/vmlinuz-*")),
         "-append", f"console=ttyS0 quiet panic=-1 no_timer_check mitigations=off cryptomgr.notests {arguments}",
         "-serial", "file:console",

@@ -4,7 +4,6 @@ The machine is the host `a`. The node `n` and the clients `x`, `y` and `z` have 
 """
 import json
 import os
-import shutil
 import tempfile
 from pathlib import Path
 
@@ -12,7 +11,7 @@ import pytest
 
 import systemd_machine
 from support.transcripts import blocks
-from systemd_machine import ROOT, Shell
+from systemd_machine import Shell
 
 pytestmark = [pytest.mark.full, pytest.mark.root, pytest.mark.timeout(3000)]
 
@@ -94,8 +93,7 @@ def remove_server(a, server):
 
 @pytest.fixture(scope="module")
 def a():
-    if not (ROOT.is_dir() and shutil.which("qemu-system-x86_64")):
-        pytest.skip("needs QEMU and the root from `scripts/deps.sh .venv exports`")
+    systemd_machine.skip_unless_installed()
     with tempfile.TemporaryDirectory(prefix="holdfast-exports.", dir=os.environ.get("HOLDFAST_TEST_DIR", "/var/tmp")) as work:
         systemd_machine.build_disk(Path(work))
         machine = systemd_machine.start(Path(work))
