@@ -251,7 +251,11 @@ def test_the_command_counts_private_files_and_refuses_bad_input(c, work):
     command(c, "snapshot", "create", "home", "then")
     os.chmod(c.path("modes/open"), 0o600)
     os.chmod(c.path("modes/secret"), 0o604)
-    before = key_command(c, "list").stdout
+
+    def key_ids():
+        return {line.split()[0] for line in key_command(c, "list").stdout.splitlines()}
+
+    before = key_ids()
 
     def refusal(path, *flags, expires="7d", url="https://example.com"):
         result = key_command(c, "share", path, "--expires", expires, "--url", url, *flags, check=False, input="", errors="replace")
@@ -269,7 +273,8 @@ def test_the_command_counts_private_files_and_refuses_bad_input(c, work):
     arguments = ["share", "home:/modes", "--expires", "7d", "--url", "https://example.com"]
     with confirming_terminal(b"no") as terminal:
         assert "nothing was changed" in key_command(c, *arguments, stdin=terminal, check=False).stderr
-    assert key_command(c, "list").stdout == before
+    # The leader may delete the ended links of earlier tests meanwhile.
+    assert key_ids() <= before
     with confirming_terminal() as terminal:
         confirmed = key_command(c, *arguments, "--json", stdin=terminal)
     assert "3 of 4 files" in confirmed.stderr and "shared.html#" in json.loads(confirmed.stdout)["url"]
