@@ -67,6 +67,7 @@ pub enum TokenCommand {
     /// Change the buckets of a client token. It keeps its secret. Its mounts of a removed bucket end, and lose their unwritten data
     #[command(
         group = ArgGroup::new("change").required(true).multiple(true),
+        override_usage = "holdfast token set [OPTIONS] <TOKEN>\n         <--add-bucket <NAME>|--remove-bucket <NAME>>",
         after_help = "Example:\n  holdfast token set workstations --add-bucket lab --data ./data"
     )]
     Set {
