@@ -96,7 +96,7 @@ impl Raw {
     }
 
     fn request(&self, call: Call) -> Result<Message, Error> {
-        let seq = matches!(call, Call::Submit(_)).then(|| next(&self.commands));
+        let seq = matches!(call, Call::Submit(_) | Call::SubmitFor(..)).then(|| next(&self.commands));
         let sequence = seq.map(|seq| Sequence { seq, acked: seq - 1, after: 0 });
         Message::new(&MetaRequest { key: self.key.get(), wait_ms: 2000, sequence, call: Arc::new(call) }, Bytes::new())
     }

@@ -9,6 +9,7 @@ use holdfast_meta_client::takeover::Takeover;
 use holdfast_meta_client::{DirQuery, Guess, Use};
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_client::remote::wire::{Op, Versions};
+use holdfast_objstore_proto::caller::{Actor, Actors};
 use holdfast_objstore_proto::cluster::{ClusterMap, MapUpdate, NodeId};
 use holdfast_objstore_proto::gather::Part;
 use holdfast_objstore_proto::meta::WriteMode;
@@ -268,6 +269,7 @@ pub fn calls(target: &Target) -> Vec<(Right, Call)> {
                 lost: Default::default(),
             }),
         ),
+        (Right::Write, Call::SubmitFor(Box::new(Command::Rmdir { dir, name: "absent".into() }), Actors::of(Some(Actor::User(0))))),
         (Right::Write, Call::Acquire(ino, Use::Write)),
         (Right::Write, Call::Acquire(ino, Use::Map)),
         (Right::Write, Call::Prefetch(vec![ino], Use::Write)),
