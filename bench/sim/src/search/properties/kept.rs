@@ -70,8 +70,13 @@ pub async fn list(vfs: &Vfs) -> Result<Vec<(String, NodeId)>, Error> {
 
 /// An empty `top` is the root.
 pub async fn list_below(vfs: &Vfs, top: &str) -> Result<Vec<(String, NodeId)>, Error> {
-    let start = if top.is_empty() { Some(ROOT) } else { find(vfs, ROOT, top).await? };
-    let (mut files, mut directories) = (Vec::new(), Vec::from_iter(start.map(|node| (top.to_string(), node))));
+    let mut start = ROOT;
+    for entry in top.split_terminator('/') {
+        let Some(found) = find(vfs, start, entry).await? else { return Ok(Vec::new()) };
+        start = found;
+    }
+
+    let (mut files, mut directories) = (Vec::new(), vec![(top.to_string(), start)]);
     while let Some((path, node)) = directories.pop() {
         let mut entries = Vec::new();
         let mut fill = |item: &DirItem| {
