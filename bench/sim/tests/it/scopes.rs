@@ -126,6 +126,9 @@ async fn check_metadata(raw: &Raw, target: &Target, home: &Target, own: InodeId,
         if !is_permitted {
             let result = raw.submit(command.clone()).await;
             assert!(is_refusal(&result), "{name:?}: {command:?}: {result:?}");
+
+            let result = raw.call(requests::submitted_by_root(command.clone())).await;
+            assert!(is_refusal(&result), "{name:?}, with a caller: {command:?}: {result:?}");
         }
     }
     for (right, call) in requests::calls(target) {

@@ -93,7 +93,7 @@ fn plan_with_archives(steps: &str) -> Plan {
 }
 
 const EVICTION: &str = "isolate seconds=30; move-in count=3 kib=70 seed=2; meddle mount=1";
-/// The first file's name is committed, and the second mount overwrites that file.
+/// The first file's name is committed, and the second mount overwrites that file. The other two can return.
 const SECOND_WRITER: &str = "move-in count=3 kib=70 early=1 seed=2; isolate seconds=30; meddle mount=1 how=1";
 
 #[test]
@@ -102,7 +102,7 @@ fn closed_new_files_outlive_an_eviction_a_failover_a_blackout_and_a_second_write
         (EVICTION, 3, 0),
         ("isolate seconds=30; move-in count=3 kib=70 seed=2; power-cut host=4 seconds=1 pause=2000", 3, 0),
         ("move-in count=3 kib=300 seed=2; blackout seconds=1", 0, 0),
-        (SECOND_WRITER, 0, 2),
+        (SECOND_WRITER, 2, 0),
     ] {
         let coverage = pass(&plan_with_archives(steps)).coverage;
         let count = |what: &str| coverage.count(Kind::Event, &format!("closed new files {what}"));

@@ -238,6 +238,10 @@ fn history(bucket: BucketId, top: InodeId, restore: Option<VersionRestore>) -> C
     Call::History(Box::new(UserQuery { bucket, user, request, cursor: HistoryCursor::default() }))
 }
 
+pub fn submitted_by_root(command: Command) -> Call {
+    Call::SubmitFor(Box::new(command), Actors::of(Some(Actor::User(0))))
+}
+
 pub fn calls(target: &Target) -> Vec<(Right, Call)> {
     let (bucket, dir, ino) = (target.bucket.id, target.bucket.root, target.file);
     let mut readable = reads(bucket, dir, ino);
@@ -259,6 +263,7 @@ pub fn calls(target: &Target) -> Vec<(Right, Call)> {
 
     let mut all = vec![
         (Right::Session, Call::Submit(Box::new(Command::CloseSession))),
+        (Right::Session, submitted_by_root(Command::CloseSession)),
         (Right::Session, Call::Buckets),
         (
             Right::Never,
@@ -269,7 +274,6 @@ pub fn calls(target: &Target) -> Vec<(Right, Call)> {
                 lost: Default::default(),
             }),
         ),
-        (Right::Write, Call::SubmitFor(Box::new(Command::Rmdir { dir, name: "absent".into() }), Actors::of(Some(Actor::User(0))))),
         (Right::Write, Call::Acquire(ino, Use::Write)),
         (Right::Write, Call::Acquire(ino, Use::Map)),
         (Right::Write, Call::Prefetch(vec![ino], Use::Write)),
