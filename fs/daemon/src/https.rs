@@ -15,10 +15,9 @@ pub fn system_roots() -> RootCertStore {
 }
 
 pub fn tls(roots: RootCertStore) -> ClientConfig {
-    #[expect(deprecated, reason = "ring lacks post-quantum key exchange, but needs no large C build")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(holdfast_objstore_base::tls::provider());
     let versions = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    versions.expect("ring supports the default TLS versions").with_root_certificates(roots).with_no_client_auth()
+    versions.expect("the provider supports the default TLS versions").with_root_certificates(roots).with_no_client_auth()
 }
 
 pub fn tcp() -> HttpConnector {

@@ -36,6 +36,7 @@ pub mod rng;
 pub mod sim;
 pub mod spin;
 pub mod text;
+pub mod tls;
 pub mod told;
 pub mod units;
 pub mod worker;

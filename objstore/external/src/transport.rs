@@ -39,11 +39,10 @@ impl Transport {
             found.errors.iter().for_each(|error| tracing::warn!("store: {error}"));
             roots.add_parsable_certificates(found.certs);
         }
-        #[expect(deprecated, reason = "ring lacks post-quantum key exchange, but needs no large C build")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(holdfast_objstore_base::tls::provider());
         let versions = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .expect("ring supports the default TLS versions");
+            .expect("the provider supports the default TLS versions");
         let mut tls = versions.with_root_certificates(roots).with_no_client_auth();
         tls.alpn_protocols = vec![b"http/1.1".into()];
         let tls = Arc::new(tls);

@@ -171,14 +171,13 @@ fn open(address: &Address) -> anyhow::Result<BufReader<Box<dyn Stream>>> {
 }
 
 /// Trusts the system's authorities, or those in SSL_CERT_FILE.
-#[expect(deprecated, reason = "ring lacks post-quantum key exchange, but needs no large C build")]
 fn tls_config() -> Arc<ClientConfig> {
     static CONFIG: OnceLock<Arc<ClientConfig>> = OnceLock::new();
     let build = || {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-        let builder = builder.with_safe_default_protocol_versions().expect("ring supports the default versions");
+        let builder = ClientConfig::builder_with_provider(Arc::new(holdfast_objstore_base::tls::provider()));
+        let builder = builder.with_safe_default_protocol_versions().expect("the provider supports the default versions");
         Arc::new(builder.with_root_certificates(roots).with_no_client_auth())
     };
     CONFIG.get_or_init(build).clone()

@@ -79,8 +79,7 @@ impl Secrets {
     async fn send(&self, request: Request<Full<Bytes>>) -> anyhow::Result<Bytes> {
         let mut roots = rustls::RootCertStore::empty();
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(read_account("ca.crt")?.as_bytes()).flatten());
-        #[expect(deprecated, reason = "ring lacks post-quantum key exchange, but needs no large C build")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(holdfast_objstore_base::tls::provider());
         let config = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)

@@ -3,7 +3,7 @@
 use super::Stream;
 use crate::Peer;
 use crate::pki::{self, Error, Identity, invalid};
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::time_provider::TimeProvider;
@@ -31,9 +31,8 @@ impl TimeProvider for FixedTime {
     }
 }
 
-#[expect(deprecated, reason = "ring lacks post-quantum key exchange, but needs no large C build")]
 pub fn provider() -> Arc<CryptoProvider> {
-    let mut provider = ring::default_provider();
+    let mut provider = holdfast_objstore_base::tls::provider();
     // AES-128 matches the strength of P-256 and has fewer rounds than the default, AES-256.
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     Arc::new(provider)
@@ -56,7 +55,7 @@ fn key(identity: &Identity) -> PrivateKeyDer<'static> {
 pub fn client(ca: &[u8], identity: Option<&Identity>, alpn: &[&[u8]]) -> Result<Arc<ClientConfig>, Error> {
     let builder = ClientConfig::builder_with_details(provider(), Arc::new(FixedTime))
         .with_protocol_versions(&[&rustls::version::TLS13])
-        .expect("ring supports TLS 1.3")
+        .expect("the provider supports TLS 1.3")
         .with_root_certificates(roots(ca)?);
     let mut config = match identity {
         Some(identity) => builder.with_client_auth_cert(chain(identity), key(identity)).map_err(|e| invalid("key or certificate", e))?,
@@ -80,7 +79,7 @@ pub fn server(identity: &Identity) -> Result<Arc<ServerConfig>, Error> {
     }
     let mut config = ServerConfig::builder_with_details(provider(), Arc::new(FixedTime))
         .with_protocol_versions(&[&rustls::version::TLS13])
-        .expect("ring supports TLS 1.3")
+        .expect("the provider supports TLS 1.3")
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain(identity), key(identity))
         .map_err(|e| invalid("key or certificate", e))?;

@@ -34,8 +34,7 @@ impl RawClient {
     async fn connect(server: &Server, issuer: Option<&Authority>) -> Self {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(server.authority.certificate.clone().into()).unwrap();
-        #[expect(deprecated, reason = "the transport uses ring")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(holdfast_objstore_base::tls::provider());
         let builder = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()

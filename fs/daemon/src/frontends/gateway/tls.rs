@@ -44,8 +44,7 @@ impl Tls {
         let worker = Worker::new("s3-tls", "checks");
         let running = worker.enter();
         std::thread::Builder::new().name("s3-tls".into()).spawn(move || files.watch(contents, &watched, &running))?;
-        #[expect(deprecated, reason = "ring lacks post-quantum key exchange, but needs no large C build")]
-        let provider = rustls::crypto::ring::default_provider();
+        let provider = holdfast_objstore_base::tls::provider();
         let builder = ServerConfig::builder_with_provider(Arc::new(provider)).with_safe_default_protocol_versions()?;
         Ok(Tls { config: Arc::new(builder.with_no_client_auth().with_cert_resolver(served)), expiry_s, worker })
     }
