@@ -5,14 +5,16 @@ import pytest
 
 from support.multihost import PATIENCE
 from support.systemd import deployments, site as sites
-from support.systemd.deployments import MOUNT, NODE, store, verify, wait_until_healthy
+from support.systemd.deployments import MOUNT, NODE, s3, store, verify, wait_until_healthy
 from support.systemd.machine import Machine
 from support.systemd.site import Site
+from support.transcripts import replay
 
 pytestmark = sites.MARKS
 site, journals = sites.site, sites.journals
 
 CACHE, MONITOR, TOKENS, TRUST, ZONES = "use/cache.md", "operate/monitor.md", "secure/tokens.md", "secure/trust.md", "deploy/zones.md"
+CRASHES = "use/mount-crashes.md"
 SHARED = "/srv/shared"
 # Holds a lock, and always has some data that is not synced.
 BUILD = f"""import fcntl, os, time
@@ -64,6 +66,19 @@ def test_tokens(site: Site, hosts: list[Machine]) -> None:
     assert "lab1" in a("holdfast token list")
 
 
+def test_a_token_gains_and_loses_a_bucket(hosts: list[Machine]) -> None:
+    a, _, _, x = hosts
+    output = a.follow(TOKENS, "Change a token's buckets")
+    assert re.findall(r"now allows (.*)", output) == ["home, lab", "home"]
+
+    x("scp a:workstations.token .; mkdir /mnt/lab")
+    mount = "holdfast mount 10.0.0.1/lab /mnt/lab --token-file workstations.token --background"
+    x.refuses(mount)
+    a("holdfast token set workstations --add-bucket lab")
+    x.wait(mount)
+    x("touch /mnt/lab/file; umount /mnt/lab")
+
+
 def test_a_client_gets_a_cache_and_restarts_its_mount(site: Site, hosts: list[Machine]) -> None:
     x = hosts[3]
     assert "1 planned, 0 after a crash" in site.replay("use/mount.md", "Upgrading")
@@ -108,3 +123,30 @@ def test_maintenance_and_voters(hosts: list[Machine]) -> None:
 
     a.follow(TRUST, "The newest keys are lost")
     a("test -s cluster.keys")
+
+
+def test_closed_files_that_cannot_return_stay_in_an_archive(hosts: list[Machine]) -> None:
+    """The machine has no /dev/loop-control, so without `nosyncfs` each `close` would wait for the cluster."""
+    a, _, _, x = hosts
+    wait_until_healthy(a, "abc")
+    x(f"""echo 'options = "nosyncfs"' >> /etc/holdfast/mounts/shared.toml; systemctl restart {MOUNT}
+          mkdir photos; head -c 200K /dev/urandom > photos/1.jpg; cp photos/1.jpg original.jpg""")
+
+    # The mount then holds the directory and has its ids, so `mv` needs no answer.
+    x(f"echo first > {SHARED}/before; sync {SHARED}/before")
+    x.host.isolate()
+    try:
+        x(f"mv photos {SHARED}")
+        a.wait("holdfast client list --json | grep lingering")
+        s3(a, "10.0.0.1", a("cat app.credentials")).put_object(Bucket="shared", Key="photos", Body=b"taken\n")
+    finally:
+        x.host.rejoin()
+
+    def without_ids(text: str) -> str:
+        return re.sub(r"archives/\S+\.tar(; [^:]+:).*photos/1\.jpg.*", r"archives/ARCHIVE\1 PATHS", text)
+
+    status = replay(CRASHES, "Closed files after an eviction", lambda _, command: x.execute(command).stdout, PATIENCE, without_ids)
+    [archive] = re.findall(r"are in (\S+\.tar);", status)
+    x(f"mkdir unpacked; cd unpacked; tar --xattrs -xpf {archive}; cmp files/photos/1.jpg ../original.jpg; rm {archive}")
+    x.wait(f"holdfast status {SHARED} > status.txt && ! grep 'closed files' status.txt")
+    assert x(f"cat {SHARED}/photos") == "taken\n"

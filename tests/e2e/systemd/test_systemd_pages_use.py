@@ -75,7 +75,7 @@ def test_events(a: Machine) -> None:
 
     a.follow(EVENTS, "Send events to a webhook", after=CLIENT)
     assert blocks(EVENTS, "Send events to a webhook", "text") in a.wait("grep cat.jpg printed")
-    a.compare(EVENTS, "Follow the feed")
+    a.compare(EVENTS, "Follow the feed", "Find out who did it")
     assert "acknowledged" in a.follow(EVENTS, "Hear of failures")
 
     a(f"holdfast webhook delete thumbs --yes; holdfast webhook delete ops --yes; kill {pid}")
@@ -99,6 +99,25 @@ def test_keys_and_policies(site: Site, a: Machine) -> None:
     assert a(f"cat {FILES}/alice/hello.txt") == "hello\n"
     a.follow(KEYS, "Public access block", after=CLIENT)
     assert "403" in a.refuses("curl --fail --silent --show-error http://127.0.0.1:9000/home/logo.png")
+
+
+def test_a_key_is_disabled_and_enabled(site: Site, a: Machine) -> None:
+    site.replay(KEYS, "Expire or disable a key")
+    listing = f"AWS_SHARED_CREDENTIALS_FILE=auditor.credentials {AWS} s3api list-buckets"
+    assert "InvalidAccessKeyId" in a.refuses(listing)
+
+    a("holdfast key set auditor --enable")
+    assert "home" in a(listing)
+    a("holdfast key delete auditor --yes")
+
+
+def test_updatedb_is_told_the_type_of_the_mount(a: Machine) -> None:
+    """The machine has no `locate`, so the test writes a file in the form of Debian's."""
+    a.write("/etc/updatedb.conf", 'PRUNE_BIND_MOUNTS="yes"\nPRUNEPATHS="/tmp /media"\nPRUNEFS="NFS nfs4 proc"\n')
+    a.follow("use/mount.md", "Keep updatedb out")
+
+    pruned = a(". /etc/updatedb.conf; echo $PRUNEFS").split()
+    assert {a(f"findmnt --noheadings --output FSTYPE {FILES}").split()[-1], "NFS", "nfs4", "proc"} <= set(pruned)
 
 
 def test_signing_in(a: Machine) -> None:
