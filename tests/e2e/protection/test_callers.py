@@ -177,9 +177,26 @@ def test_each_s3_change_names_its_key_and_filters_select_events(shared):
     assert selected("--since", f"@{between}") == [("removed", "a/first")]
 
     assert "no event matches" in cli(shared, "events", bucket, "--user", "no such user").stderr
-    assert "not at a mount point" in cli(shared, "events", bucket, "--path", "/mnt/a/copy").stderr
-    assert "root of the bucket" in refusal(shared, "events", bucket, "--path", "../a")
+    assert "unless it lies on a mount" in cli(shared, "events", bucket, "--path", "/mnt/a/copy").stderr
+    assert "is not on a mount" in refusal(shared, "events", bucket, "--path", "../a")
     assert all(cli(shared, "events", bucket, *flags, check=False).returncode == 2 for flags in [("--since", "soon"), ("--user", "")])
+
+
+def test_a_path_on_a_mount_selects_its_events_after_the_file_is_gone(cluster):
+    cli(cluster, "bucket", "set", "home", "--keep-events", "1d")
+    os.mkdir(cluster.path("docs"))
+    for name in ["gone", "other"]:
+        cluster.s3().put_object(Bucket="home", Key=f"docs/{name}", Body=b"text")
+    os.unlink(cluster.path("docs/gone"))
+    cluster.sync()
+
+    found = events(cluster, "--path", cluster.path("docs/gone"))
+    assert [(event["change"], event["path"]) for event in found] == [("created", "docs/gone"), ("removed", "docs/gone")]
+    relative = run(HOLDFAST, "events", "home", "--json", "--path", "./gone", "--data", cluster.data, cwd=cluster.path("docs"))
+    assert [json.loads(line) for line in relative.stdout.splitlines()[1:]] == found
+
+    cli(cluster, "bucket", "create", "other")
+    assert "is a mount of the bucket home" in refusal(cluster, "events", "other", "--path", cluster.path("docs"))
 
 
 def test_only_subscribers_who_may_read_an_object_learn_its_caller(shared):

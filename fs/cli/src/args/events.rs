@@ -21,7 +21,7 @@ pub struct Events {
     /// Start at the oldest event that is kept
     #[arg(long, conflicts_with = "after")]
     pub all: bool,
-    /// Only the events of this path in the bucket, those below it, and the renames of the directories above it
+    /// Only the events of this path in the bucket or on a mount, those below it, and the renames of the directories above it
     #[arg(long, value_name = "PATH")]
     pub path: Option<PathBuf>,
     /// Only the events from this time on, such as 10m, yesterday or "2027-01-05 14:30"

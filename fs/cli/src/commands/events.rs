@@ -21,7 +21,7 @@ const GATHER: Duration = Duration::from_millis(25);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 pub async fn run(args: Events) -> anyhow::Result<()> {
-    let filter = Filter::new(&args)?;
+    let filter = Filter::new(&args).await?;
     let from_oldest = args.all || args.since.is_some() || filter.is_set() && !args.follow;
 
     let mut client = args.of.cluster.connect().await?;
@@ -52,7 +52,7 @@ pub async fn run(args: Events) -> anyhow::Result<()> {
                 if filter.is_set() && !has_found && !args.json {
                     eprintln!("no event matches among those that the bucket still keeps; see --keep-events of `holdfast bucket set`");
                     if args.path.is_some() {
-                        eprintln!("--path starts at the root of the bucket, not at a mount point");
+                        eprintln!("--path starts at the root of the bucket, unless it lies on a mount of that bucket");
                     }
                 }
                 return Ok(());

@@ -2,13 +2,13 @@
 
 use crate::args::events::Events;
 use crate::args::moment::Moment;
+use crate::bucket_path::{self, Target};
+use crate::prompt::Asking;
 use anyhow::ensure;
 use holdfast_fs_daemon::api::{ChangeCaller, Event};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::real::RealClock;
 use nix::unistd::User;
-use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
 
 #[derive(Default)]
 pub struct Filter {
@@ -20,7 +20,13 @@ pub struct Filter {
 }
 
 impl Filter {
-    pub fn new(args: &Events) -> anyhow::Result<Self> {
+    pub async fn new(args: &Events) -> anyhow::Result<Self> {
+        let target = Target { cluster: &args.of.cluster, bucket: &args.of.bucket, snapshot: None };
+        let path = match &args.path {
+            Some(typed) => Some(trimmed(&bucket_path::resolve(Some(typed.as_os_str()), target, Asking::OnTerminal).await?)?),
+            None => None,
+        };
+
         let since_ns = args.since.map(|since| match since {
             Moment::At(ns) => ns,
             Moment::Ago(span) => (RealClock.wall_ns() as i64).saturating_sub(span.as_nanos().try_into().unwrap_or(i64::MAX)),
@@ -28,7 +34,7 @@ impl Filter {
 
         let uid_of = |text: &str| text.parse::<u32>().ok().or_else(|| Some(User::from_name(text).ok()??.uid.as_raw()));
         let user = args.user.as_deref().map(str::trim).map(|text| (text.to_owned(), uid_of(text.strip_prefix("uid:").unwrap_or(text))));
-        Ok(Self { path: args.path.as_deref().map(in_bucket).transpose()?, since_ns, user })
+        Ok(Self { path, since_ns, user })
     }
 
     pub fn is_set(&self) -> bool {
@@ -42,8 +48,7 @@ impl Filter {
     }
 }
 
-fn in_bucket(path: &Path) -> anyhow::Result<Vec<u8>> {
-    let mut bytes = path.as_os_str().as_bytes();
+fn trimmed(mut bytes: &[u8]) -> anyhow::Result<Vec<u8>> {
     while let [b'/', rest @ ..] | [b'.', b'/', rest @ ..] | [rest @ .., b'/'] = bytes {
         bytes = rest;
     }
@@ -80,7 +85,7 @@ mod tests {
 
     #[test]
     fn a_path_selects_itself_what_is_below_it_and_the_renames_above_it() {
-        let filter = Filter { path: Some(in_bucket(Path::new("/./a/b//")).unwrap()), ..Filter::default() };
+        let filter = Filter { path: Some(trimmed(b"/./a/b//").unwrap()), ..Filter::default() };
         let selected = [
             event("file", None, "a/b"),
             event("file", None, "a/b/c"),
@@ -92,7 +97,7 @@ mod tests {
 
         assert!(selected.iter().all(|event| filter.passes(event)));
         assert!(!others.iter().any(|event| filter.passes(event)));
-        assert!(in_bucket(Path::new("../a")).is_err());
+        assert!(trimmed(b"/../a").is_err());
     }
 
     #[test]
