@@ -104,6 +104,7 @@ def test_nothing_is_created_unless_every_setting_is_possible(shared):
     many = ",".join(f"{seconds}s:{seconds * 2000}s" for seconds in range(1, 12))
     for flags, says in [
         (["--group", "no such group"], "knows no such group"), (["--quota", "lots"], "not a size"),
+        (["--quota", "0"], "leave --quota out"), (["--quota", "0G"], "leave --quota out"),
         (["--keep-versions", "1h"], "from one day"), (["--snapshots", "1h"], "such as 1h:24h"),
         (["--snapshots", "1d:1h"], "at least one interval"), (["--snapshots", "1s:1y"], "at most"),
         (["--snapshots", "1.5s:1m"], "whole number"), (["--snapshots", "1h:1d,60m:2d"], "one schedule for each interval"),

@@ -127,9 +127,13 @@ pub(super) fn bytes(text: &str) -> Result<u64, String> {
     }
 }
 
-/// Like `--bytes`, where 0 stands for no limit.
+/// Returns 0 for a word such as `none`. A typed 0 is refused, because it could mean that nothing may be stored.
 pub(super) fn bucket_bytes(text: &str) -> Result<u64, String> {
-    bytes(text).map(|limit| if limit == UNLIMITED { 0 } else { limit })
+    match bytes(text)? {
+        0 if text.contains('0') => Err("a limit is at least one byte; for no limit, leave --quota out".into()),
+        UNLIMITED => Ok(0),
+        limit => Ok(limit),
+    }
 }
 
 /// The suffixes are decimal, because these are not bytes.
@@ -156,6 +160,7 @@ mod tests {
         assert!(["", "k", "-1", "1.5", "1.0005k", "many", "99999999999999999999"].iter().all(|text| files(text).is_err()));
         assert_eq!((bytes("1.5G"), bytes("unlimited"), bytes("0G")), (Ok(3 << 29), Ok(0), Ok(0)));
         assert!(bytes("0.1").is_err());
+        assert_eq!(["10", "none", "0", "0G"].map(|text| bucket_bytes(text).ok()), [Some(10), Some(0), None, None]);
         assert_eq!(["Unlimited", "none"].map(|text| or_exempt(text, bytes)), [Ok(UNLIMITED), Ok(0)]);
     }
 
