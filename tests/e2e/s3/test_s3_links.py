@@ -242,6 +242,19 @@ def test_links_end_with_their_time_their_key_and_their_bucket_and_are_deleted(wo
         wait_for("the deletion", lambda: [name for name in places if listed(c, links[name])] == ["stays", "extended"])
 
 
+def test_a_symbolic_link_on_a_mount_shares_the_folder_that_it_leads_to(c, work):
+    write(c.path("years/2027/report"))
+    for name, target in {"latest": "2027", "file": "2027/report", "broken": "2028", "outside": work}.items():
+        os.symlink(target, c.path("years", name))
+
+    link = share(c, c.path("years/latest"), "--yes")
+    assert [keys_in(c, link, prefix) for prefix in ["years/2027/", "years/"]] == [["years/2027/report"], "AccessDenied"]
+
+    for name, why in {"file": "not a folder", "broken": "cannot follow", "outside": "not on a Holdfast mount"}.items():
+        result = key_command(c, "share", c.path("years", name), "--expires", "7d", "--url", "https://example.com", "--yes", check=False)
+        assert result.returncode and why in result.stderr, result.stderr
+
+
 def test_the_command_counts_private_files_and_refuses_bad_input(c, work):
     for name, mode in {"open": 0o644, "secret": 0o640, "closed/a": 0o644, "closed/deep/b": 0o644}.items():
         write(c.path("modes", name), mode)
@@ -264,7 +277,7 @@ def test_the_command_counts_private_files_and_refuses_bad_input(c, work):
 
     assert "3 of 4 files are private" in refusal(c.path("modes")) and "1 of 1 files is private" in refusal("home:/modes/closed/deep")
     for path, why in {"home:/absent": "has no folder", "home:/modes/..": "has no folder", "absent:/": "no bucket", work: "not on a",
-                      c.path("modes/open"): "not a folder", c.path("modes/way"): "not a folder", c.path("modes/\udcff"): "not UTF-8",
+                      c.path("modes/open"): "not a folder", "home:/modes/way": "not a folder", c.path("modes/\udcff"): "not UTF-8",
                       c.path(".snapshots/then/modes"): "snapshot"}.items():
         assert why in refusal(path, "--yes"), path
     assert "--uid" in refusal("home:/modes", "--upload") and "--upload" in refusal("home:/modes", "--uid", "5")

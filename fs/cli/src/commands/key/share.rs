@@ -7,11 +7,13 @@ use crate::{bucket_path, prompt};
 use anyhow::{Context, anyhow, ensure};
 use holdfast_fs_daemon::api;
 use holdfast_fs_daemon::node::keys::validity::time_text;
+use std::path::PathBuf;
 
 pub async fn run(args: ShareFolder) -> anyhow::Result<()> {
     let ShareFolder { path, bucket, expires, url, name, upload, uid, gid, umask, yes, json, of } = args;
     let expires_ns =
         expires.moment_ns(prompt::Asking::only_if(!yes))?.context("a link must expire; give a duration such as 7d, or a date")?;
+    let path = if bucket.is_none() { follow_link(path)? } else { path };
     let bucket_path::Connected { mut client, bucket, snapshot, path } = bucket_path::connect(&path, bucket, &of, "the S3 keys").await?;
     ensure!(snapshot.is_none(), "a link cannot show a snapshot; restore or clone it first");
     let path = String::from_utf8(path).map_err(|_| anyhow!("S3 cannot show this folder, because its path is not UTF-8"))?;
@@ -46,6 +48,18 @@ pub async fn run(args: ShareFolder) -> anyhow::Result<()> {
         eprintln!("to end it sooner, run `holdfast key delete {}`", key.access_key);
     }
     Ok(())
+}
+
+/// The folder that a local symbolic link leads to. Any other path stays as it is.
+fn follow_link(path: PathBuf) -> anyhow::Result<PathBuf> {
+    if !path.is_symlink() {
+        return Ok(path);
+    }
+
+    let typed = printable(path.to_string_lossy().as_ref());
+    let target = path.canonicalize().with_context(|| format!("cannot follow the symbolic link {typed}"))?;
+    eprintln!("{typed} is a symbolic link to {}", printable(target.to_string_lossy().as_ref()));
+    Ok(target)
 }
 
 /// A script must pass `--yes`, because it would otherwise publish private files unnoticed.
