@@ -14,6 +14,7 @@ pub mod faults;
 mod files;
 mod flash;
 pub mod lingering;
+mod links;
 mod moves;
 mod objects;
 mod offline;
@@ -30,6 +31,7 @@ mod shared;
 mod shortage;
 pub mod snapshots;
 mod threads;
+mod tokens;
 pub mod upgrade;
 pub mod versions;
 mod walks;
@@ -156,6 +158,7 @@ actions! {
         mount: MOUNT, dir: Below(2), count: OneOf(&[3, 8]), kib: OneOf(&[1, 20, 70, 70, 300]), gap: OneOf(&[0, 30, 100]), early: Percent(40)
     }
     Files 0 Call "meddle" moves::meddle { mount: MOUNT, dir: Below(2), how: OneOf(&[0, 0, 0, 1, 2, 3]) }
+    Files 0 Call "share-folder" links::share { mount: MOUNT, private: Percent(40), delete: Percent(50), remake: Percent(60) }
     Files 0 Alone "check" properties::check {}
     Files 0 Pause "hold" pauses::hold { mount: MOUNT, call: CALL, skip: SKIP, after: Percent(60), steps: OneOf(&[1, 2, 3]), ms: OneOf(&[30, 200, 200, 1200]) }
     Races 5 Call "race" races::race { contend: Percent(30), calls: OneOf(&[8, 20]) }
@@ -191,6 +194,7 @@ actions! {
     Versions 6 Call "note-versions" objects::note_versions { site: Site, seconds: OneOf(&[0, 3]) }
     Versions 1 Call "purge" versions::purge { place: Place, part: Percent(50) }
     Versions 3 Call "undo" owners::undo { mount: MOUNT, remake: Percent(50), overwrite: Percent(50) }
+    Versions 0 Call "copy-version" owners::copy_version { mount: MOUNT, pieces: OneOf(&[1, 3, 20, 80]) }
     Versions 0 Alone "undelete" versions::undelete { restart: Percent(30) }
     Lifecycle 3 Call "expire" objects::expire { place: Place, days: OneOf(&[1, 1, 3, 30]) }
     Snapshots 5 Call "snapshot" snapshots::create { place: Place, name: Below(3) }
@@ -224,6 +228,7 @@ actions! {
     Operating 3 Call "change-disk" disks::change { disk: Below(12), how: Below(5) }
     Operating 1 Call "scrub" disks::scrub { site: Site, deep: Percent(60) }
     Operating 2 Call "configure" settings::configure { place: Place, what: Below(settings::KINDS) }
+    Operating 0 Call "set-token" tokens::set_buckets { place: Below(3) }
     Operating 0 Call "upgrade" upgrade::raise { host: Below(4) }
     Operating 1 Call "restart" faults::restart { site: Site, host: Below(4) }
     Degraded 5 Fault "hurt-disk" disks::hurt { site: Site, disk: Below(12), how: Below(disks::HURTS) }

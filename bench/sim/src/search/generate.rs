@@ -151,6 +151,17 @@ fn add_compression(seed: u64, focus: [u64; 3], steps: &mut Vec<Step>) {
     steps.insert(0, first);
 }
 
+/// Half of the seeds get each of these steps, if they have its feature. It takes nothing from the plan's random stream.
+fn add_rights(seed: u64, focus: [u64; 3], features: &[Feature], steps: &mut Vec<Step>) {
+    let mut generator = Generator { rng: Rng::new(seed ^ 0x9e091e), focus, is_small: true };
+    for name in ["share-folder", "copy-version", "set-token"] {
+        let step = generator.named(name);
+        if features.contains(&step.action.feature) && generator.rng.coin() {
+            steps.insert(1 + generator.rng.below(steps.len() as u64) as usize, step);
+        }
+    }
+}
+
 /// Lets each fault that the plan has meet closed files that nobody has synced. It takes nothing from the plan's random stream.
 fn add_moves(seed: u64, focus: [u64; 3], features: &[Feature], steps: &mut Vec<Step>) {
     let mut generator = Generator { rng: Rng::new(seed ^ 0x307e5), focus, is_small: true };
@@ -449,6 +460,7 @@ impl Plan {
         }
         if bug.is_none() {
             add_compression(seed, focus, &mut steps);
+            add_rights(seed, focus, &features, &mut steps);
         }
         if settings.is("previous_level") {
             add_upgrade(seed, focus, &mut steps);

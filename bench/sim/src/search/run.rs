@@ -44,7 +44,7 @@ const STEP_WAIT: Duration = Duration::from_secs(4);
 const WATCH_EVERY: Duration = Duration::from_millis(500);
 
 /// Without these, a check would pass because it never ran.
-const REQUIRED_EVENTS: [&str; 27] = [
+const REQUIRED_EVENTS: [&str; 30] = [
     "backups restored",
     "clusters filled with short writes",
     "clusters grown from one disk",
@@ -54,6 +54,8 @@ const REQUIRED_EVENTS: [&str; 27] = [
     "destructive rounds",
     "faults while computing parity",
     "closes that commit",
+    "changed tokens judged",
+    "copies of versions judged",
     "feeds replayed",
     "files lost beyond the code",
     "gaps reported",
@@ -64,6 +66,7 @@ const REQUIRED_EVENTS: [&str; 27] = [
     "restores by users judged",
     "overlapping syncs judged",
     "points read back",
+    "shared folders judged",
     "slow downloads judged",
     "synced logs judged",
     "tolerated losses inflicted",

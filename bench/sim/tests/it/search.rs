@@ -426,6 +426,26 @@ fn a_user_reaches_a_quota_and_undoes_deletions() {
 }
 
 #[test]
+fn folders_are_shared_versions_are_copied_and_a_token_changes_its_bucket() {
+    for (layout, tokens) in [("hosts=1 disks=3", 0), ("hosts=3 disks=1", 1)] {
+        let plan = format!(
+            "settings seed=1 {layout} k=2 m=1 segment_kib=4352 segments=48 pace=10 checkpoint_kib=256 day=5
+             versioning tree=1
+             share-folder remake=1
+             share-folder private=1 delete=1 remake=1
+             copy-version pieces=1
+             copy-version pieces=80
+             set-token
+             idle seconds=25"
+        );
+        let coverage = pass(&plan.parse().unwrap()).coverage;
+        let judged =
+            ["shared folders", "copies of versions", "changed tokens"].map(|what| coverage.count(Kind::Event, &format!("{what} judged")));
+        assert_eq!(judged, [2, 2, tokens], "{layout}");
+    }
+}
+
+#[test]
 fn a_refusal_beside_a_pending_deletion_is_not_excused() {
     let quotas = (0..6).map(|seed| format!("refill-quota account={} kib={} seed={seed}", seed % 3, [16, 3000][seed % 2]));
     let quotas = Vec::from_iter(quotas).join("; ");

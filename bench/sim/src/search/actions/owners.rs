@@ -1,4 +1,4 @@
-//! A user works in a directory of its own: it reaches a quota, or undoes a deletion. Other steps go on beside it.
+//! A user works in a directory of its own: it reaches a quota, undoes a deletion or copies a version. Other steps go on beside it.
 //!
 //! The reference state does not track these directories. A verdict counts only if no fault has touched the mount meanwhile.
 
@@ -14,7 +14,8 @@ use crate::search::plan::Values;
 use crate::search::properties::kept;
 use crate::search::run::Run;
 use holdfast_fs_vfs::{Caller, CreateArgs, Error, LookupReply, MknodArgs, NodeId, OpenFlags};
-use holdfast_objstore_proto::meta::{self, HistoryCursor, Kind, RestoreTarget, UserRequest, VersionRestore};
+use holdfast_meta_client::{MetaError, MetaResult};
+use holdfast_objstore_proto::meta::{self, HistoryCursor, Kind, RestoreTarget, UserRequest, VersionId, VersionRestore};
 use tokio::time::sleep;
 
 const OWNER: Caller = Caller { uid: 1000, gid: 1000, pid: 2 };
@@ -45,18 +46,23 @@ impl<'a> Home<'a> {
         self.user.call(Box::pin(call)).await.map_err(|error| self.user.fail(what, error))
     }
 
-    async fn mkdir(&self, entry: &str, mode: u32) -> Done<NodeId> {
+    pub async fn mkdir(&self, entry: &str, mode: u32) -> Done<NodeId> {
         let args = MknodArgs { parent: self.node, name: name(entry), kind: Kind::Dir, mode, rdev: 0 };
         Ok(self.call("mkdir", self.user.vfs().mknod(OWNER, args)).await?.attr.node)
+    }
+
+    /// Tells the checks of space about a file that the reference state does not track.
+    fn expect_bytes(&self, pieces: u32) {
+        self.user.run.with(|model, _| {
+            model.written[site_of(self.user.place)] += u64::from(pieces + 2) * PIECE_BYTES;
+            model.unreferenced += u64::from(pieces) * PIECE_BYTES;
+        });
     }
 
     /// Returns the number of pieces that the quotas have admitted.
     pub async fn write(&self, parent: NodeId, entry: &str, mode: u32, pieces: u32) -> Done<u32> {
         let vfs = self.user.vfs();
-        self.user.run.with(|model, _| {
-            model.written[site_of(self.user.place)] += u64::from(pieces + 2) * PIECE_BYTES;
-            model.unreferenced += u64::from(pieces) * PIECE_BYTES;
-        });
+        self.expect_bytes(pieces);
 
         let open = OpenFlags { flags: libc::O_WRONLY | libc::O_CREAT, kill_suidgid: false };
         let created = self.call("create", vfs.create(self.owner, CreateArgs { parent, name: name(entry), mode, open })).await?;
@@ -97,16 +103,16 @@ impl<'a> Home<'a> {
         if surely_keeps_versions(self.user.run, self.user.place) { self.require(holds, promise, why) } else { Err(Stop::Skipped) }
     }
 
+    /// Who asks for versions, with paths that start at this directory.
+    fn asker(&self, caller: Caller) -> meta::User {
+        let top = self.user.vfs().inode_number(self.node);
+        meta::User { uid: caller.uid, groups: vec![caller.gid], has_all_groups: true, is_root: false, top }
+    }
+
     /// `holdfast versions restore --last` without a token.
     async fn restore_last(&self, caller: Caller, overwrites: bool) -> Done {
         let vfs = self.user.vfs();
-        let user = meta::User {
-            uid: caller.uid,
-            groups: vec![caller.gid],
-            has_all_groups: true,
-            is_root: false,
-            top: vfs.inode_number(self.node),
-        };
+        let user = self.asker(caller);
         let request =
             UserRequest { path: name("d"), restore: Some(VersionRestore { target: RestoreTarget::Last, overwrites, is_dry_run: false }) };
         let mut next = Some(HistoryCursor::default());
@@ -117,6 +123,49 @@ impl<'a> Home<'a> {
             next = page.ok().and_then(|page| page.1);
         }
         Ok(())
+    }
+
+    /// The version of `file` that its owner finds with `holdfast versions list`.
+    async fn old_version(&self) -> Done<VersionId> {
+        let mut next = Some(HistoryCursor::default());
+        while let Some(cursor) = next {
+            let page = self.user.vfs().history(self.asker(OWNER), UserRequest { path: name("file"), restore: None }, cursor).await;
+            self.require_of_versions(page.is_ok(), "Kept", &format!("a listing fails: {page:?}"))?;
+
+            let (entries, rest) = page.map_err(|_| Stop::Skipped)?;
+            if let Some(entry) = entries.iter().find(|entry| entry.kind == Some(Kind::File) && !entry.is_current) {
+                return Ok(entry.id);
+            }
+            next = rest;
+        }
+        self.require_of_versions(false, "Kept", "the replaced file has no version")?;
+        Err(Stop::Skipped)
+    }
+
+    /// `holdfast versions restore file --to copy`. The inner result is the leader's answer.
+    async fn restore_to(&self, caller: Caller, version: VersionId) -> Done<MetaResult<()>> {
+        let vfs = self.user.vfs();
+        let made = self.call("O_TMPFILE", vfs.tmpfile(caller, self.node, 0o600, libc::O_RDWR)).await?;
+        let (node, handle) = (made.entry.attr.node, made.open.handle);
+
+        let fill = async {
+            self.call("fsync", vfs.fsync(handle, false)).await?;
+            let target = RestoreTarget::Copy { version, into: vfs.inode_number(node) };
+            let restore = Some(VersionRestore { target, overwrites: false, is_dry_run: false });
+            let request = UserRequest { path: name("file"), restore };
+            let answer = vfs.history(self.asker(caller), request, HistoryCursor::default()).await.map(drop);
+
+            if answer.is_ok() {
+                self.call("link", vfs.link(node, self.node, name("copy"))).await?;
+                vfs.forget(&[(node, 1)]);
+            }
+            Ok::<_, Stop>(answer)
+        };
+        let answer = fill.await;
+
+        vfs.release(handle);
+        vfs.forget(&[(node, 1)]);
+        answer
     }
 
     /// The node, the owner and the permission bits.
@@ -221,6 +270,47 @@ pub async fn undo(run: &Run, step: &Values) -> Result<(), Broken> {
         }
 
         run.count("restores by users judged");
+        Ok(())
+    })
+    .await
+}
+
+/// The owner replaces a private file, and writes its old version to another path. A stranger cannot, and the present file stays.
+pub async fn copy_version(run: &Run, step: &Values) -> Result<(), Broken> {
+    let _operator = run.operator.lock().await;
+    on_mount(run, step, async |user| {
+        if run.settings.is("previous_level") || !surely_keeps_versions(run, user.place) || run.model.borrow().buckets[&user.place].has_quota
+        {
+            return Err(Stop::Skipped);
+        }
+
+        let mut home = Home::create(user).await?;
+        let old = (home.id, home.write(home.node, "file", 0o600, step.get("pieces") as u32).await?);
+        sleep(FINISH_TIME_MAX).await;
+        home.call("unlink", user.vfs().unlink(home.node, name("file"))).await?;
+        home.id = run.recorder.write_id();
+        let present = (home.id, home.write(home.node, "file", 0o600, 1).await?);
+
+        let version = home.old_version().await?;
+        let stolen = home.restore_to(STRANGER, version).await?;
+        home.require_of_versions(stolen.is_err(), "Kept", "a stranger has copied a private version")?;
+
+        home.expect_bytes(old.1);
+        let copied = home.restore_to(OWNER, version).await?;
+        if matches!(copied, Err(MetaError::NoSpace)) && run.is_small(site_of(user.place)) {
+            return Err(Stop::Skipped);
+        }
+        home.require_of_versions(copied.is_ok(), "Kept", &format!("a version cannot be copied: {copied:?}"))?;
+
+        for (entry, (id, pieces)) in [("copy", old), ("file", present)] {
+            let found = home.stat(home.node, entry).await?;
+            home.require_of_versions(found.is_some(), "Kept", &format!("{entry} is missing"))?;
+            let cells = home.call("read", kept::read(user.vfs(), found.ok_or(Stop::Skipped)?.0)).await??;
+            let is_right = cells.len() == (pieces * PIECE_CELLS) as usize && cells.iter().all(|cell| *cell == id);
+            home.require_of_versions(is_right, "Kept", &format!("{entry} has other bytes after a copy of a version"))?;
+        }
+
+        run.count("copies of versions judged");
         Ok(())
     })
     .await
