@@ -128,7 +128,7 @@ fn every_page_that_a_comment_names_is_there() {
 
 #[test]
 fn every_promise_names_a_test_that_exists() {
-    let text = read("docs/reference/guarantees.md");
+    let text = read("docs/reference/guarantees.md") + &read("docs/dev/guarantees.md");
     let mut tests = String::new();
     for f in files("tests", ".py") {
         tests.push_str(&read(f));

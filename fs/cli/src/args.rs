@@ -183,7 +183,7 @@ pub enum Command {
     Admin(Admin),
 
     /// Run a part of the Kubernetes driver. The Helm chart starts these commands
-    #[command(subcommand, after_help = "Example:\n  holdfast csi mounter --state /var/lib/holdfast-csi")]
+    #[command(subcommand, hide = true, after_help = "Example:\n  holdfast csi mounter --state /var/lib/holdfast-csi")]
     Csi(csi::Csi),
     /// Benchmark mounts, disks and S3 endpoints, or compare two builds
     #[command(subcommand, after_help = "Example:\n  holdfast bench ceiling /var/tmp --out report/ --quick")]

@@ -6,7 +6,7 @@ use clap::{Arg, Command, CommandFactory, FromArgMatches};
 use std::ffi::OsString;
 
 /// Each group's first command, and its heading.
-const GROUPS: [(&str, &str); 5] = [("up", "Basic"), ("bucket", "Data"), ("key", "Access"), ("disk", "Maintenance"), ("csi", "Other")];
+const GROUPS: [(&str, &str); 5] = [("up", "Basic"), ("bucket", "Data"), ("key", "Access"), ("disk", "Maintenance"), ("bench", "Other")];
 
 /// The flags that `up -h` and `mount -h` show.
 const COMMON_FLAGS: [&str; 15] = [
