@@ -2,6 +2,7 @@
 
 mod spare;
 
+use crate::budget::Budget;
 use crate::units::BLOCK;
 use bytes::Bytes;
 use spare::{Allocation, SPARES};
@@ -117,9 +118,16 @@ impl AsRef<[u8]> for AlignedBuf {
     }
 }
 
-/// Lets the process keep up to `bytes` of freed large buffers for reuse. Until this is called it keeps none.
-pub fn keep_spares(bytes: usize) {
-    SPARES.set_limit(bytes);
+/// Lets the process keep up to `bytes` of freed large buffers for reuse, beyond its budget.
+///
+/// `purge` makes the allocator return its free memory to the kernel. It is called when the last spare has expired.
+pub fn keep_spares(bytes: usize, purge: fn()) {
+    SPARES.allow(bytes, purge);
+}
+
+/// Lets spares also take the unused part of one half of `budget`, and frees those that stay idle. Spawn it once in a process.
+pub async fn tend_spares(budget: Budget) {
+    SPARES.tend(budget).await
 }
 
 /// Whether `data` may be handed to a direct-I/O call as it is: address and length are whole blocks.

@@ -173,6 +173,7 @@ impl Connection {
 
         // Commas separate mount options, so the mount table shows only the first address.
         let (budget, source) = (Budget::new(shares.files), format!("{}/{bucket}", nodes[0]));
+        tokio::spawn(holdfast_objstore_base::buf::tend_spares(budget.clone()));
         let is_scoped = matches!(identity.peer, Peer::Scoped(_));
         let objects = Config { may_list: !is_scoped, may_idle: true, parity: options.parity, ..Config::networked() };
         let objects = store::objects_config(objects, store.as_ref(), shares, limits);

@@ -63,6 +63,7 @@ impl Storage {
     ) -> anyhow::Result<(Late, Storage)> {
         layout.end_offline_if_needed(&disk);
         let (disk, budget) = (Arc::new(disk), Budget::new(shares.files));
+        tokio::spawn(holdfast_objstore_base::buf::tend_spares(budget.clone()));
         let (states, late) = opening::open(&layout, disk.clone(), shares.memory).await?;
         let osds = Arc::new(OsdSet::new(layout.clone(), states, disk.clone(), encryption, locks, shares));
         osds.remember(None)?;
