@@ -153,6 +153,22 @@ fn nodes_that_spoil_parity_break_no_property() {
 }
 
 #[test]
+fn power_cuts_meet_the_held_buffers_of_direct_streams() {
+    for layout in ["hosts=1 disks=4", "hosts=3 disks=1"] {
+        // With K = 2, the first and the third piece of a stream are held during the gap behind them.
+        let cut =
+            |pause: u64| format!("stream path=1 kib=1024 gap=300 direct=1 overlap=1\npower-cut pause={pause} seconds=1\nidle seconds=10\n");
+        let plan = format!(
+            "settings seed=1 {layout} k=2 m=1 segment_kib=4352 segments=48 pace=10 checkpoint_kib=256 day=5
+             write kib=3072 direct=1 sync=1
+             {}",
+            [150, 450, 750].map(cut).concat()
+        );
+        assert!(pass(&plan.parse().unwrap()).coverage.count(Kind::Mark, "vfs.held_stripe") > 0, "{layout}");
+    }
+}
+
+#[test]
 fn ordinary_steps_reach_the_paths_of_idle_mounts_small_files_and_updated_files() {
     let settings = "settings seed=1 hosts=3 disks=1 k=2 m=1 segment_kib=4352 segments=48 pace=10 checkpoint_kib=256 day=5";
     let cases: [(&str, &[&str]); 3] = [
