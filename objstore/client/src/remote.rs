@@ -112,6 +112,7 @@ impl RemoteCluster {
         let activity = Activity::new(config.may_idle && role == Role::Client);
         let objects = Cluster::with_role(Vec::new(), budget, config, reports.clone(), Some(role));
         objects.work_on(network.threads());
+        objects.watch_link(&network);
         objects.admission().set_activity(activity.clone());
         Arc::new(Self {
             network,

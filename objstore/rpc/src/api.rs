@@ -198,6 +198,10 @@ pub trait Network: Send + Sync + 'static {
     fn threads(&self) -> Vec<Handle> {
         Vec::new()
     }
+    /// One sample of whether the link limits a client's shard requests. A network without sockets cannot rule it out.
+    fn is_link_full(&self) -> bool {
+        true
+    }
     /// Serves `service` on the calling runtime, in place of any earlier handler. Until then its callers get `Unreachable`.
     fn serve(&self, service: Service, handler: Arc<dyn Handler>);
     /// The cluster's format level, as far as this process knows. No request passes to or from a release that does not support it.

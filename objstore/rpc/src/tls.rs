@@ -14,6 +14,7 @@ mod metrics;
 mod server;
 mod socket;
 mod threads;
+mod uplink;
 mod window;
 
 pub use grpc::{GrpcStream, Probation, connect_grpc};
@@ -60,6 +61,7 @@ struct Shared {
     threads: OnceLock<threads::Threads>,
     /// They receive and answer the `Meta` calls. Leases stay on the thread of their service, and neither waits behind file data.
     call_threads: OnceLock<threads::Threads>,
+    uplink: uplink::Uplink,
     stopped: watch::Sender<bool>,
     metrics: Metrics,
 }
@@ -104,6 +106,7 @@ impl TlsNetwork {
             advertised: OnceLock::new(),
             threads: OnceLock::new(),
             call_threads: OnceLock::new(),
+            uplink: Default::default(),
             stopped: watch::Sender::new(false),
             metrics: Metrics::default(),
         }))))
@@ -163,6 +166,10 @@ impl Network for TlsNetwork {
 
     fn threads(&self) -> Vec<Handle> {
         self.0.threads.get().map(threads::Threads::runtimes).unwrap_or_default()
+    }
+
+    fn is_link_full(&self) -> bool {
+        self.0.uplink.is_full()
     }
 
     fn serve(&self, service: Service, handler: Arc<dyn Handler>) {

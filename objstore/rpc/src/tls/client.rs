@@ -6,7 +6,7 @@ use super::frame::{self, Frame, Kind, Reader};
 use super::window::Credit;
 use super::{BATCH_FRAMES_MAX, Metrics, PING_INTERVAL, Shared, Stream, config, dial, greeting};
 use crate::dispatch::{self, Outcome};
-use crate::{Error, Message, Release, Service, Target};
+use crate::{Error, Message, Peer, Release, Service, Target};
 use holdfast_objstore_base::request::{self, RequestId};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
@@ -57,6 +57,8 @@ impl Connection {
             match result {
                 Ok((stream, release)) => {
                     report.send_replace(Some(Ok(Arc::new(release))));
+                    let is_uplink = service == Service::Shard && !matches!(shared.router.identity, Peer::Node(_));
+                    let _watched = is_uplink.then(|| shared.uplink.watch(stream.get_ref().0.get_ref()));
                     run(stream, calls, &target.address, &shared.metrics).await;
                 }
                 Err(error) => {

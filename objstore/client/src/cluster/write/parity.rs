@@ -21,8 +21,9 @@ use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::parity::{Parity, ParityPut, ParitySource};
 use holdfast_objstore_proto::shard::{self, ShardPut};
 use holdfast_objstore_proto::stripe::COPIES_BYTES_MAX;
+use holdfast_objstore_rpc::Network;
 use parking_lot::Mutex;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
@@ -33,9 +34,18 @@ const PATIENCE_MIN: Duration = Duration::from_secs(1);
 /// A shorter stripe mostly waits for round trips and devices, so it says little about a link.
 const MEASURED_BYTES_MIN: u32 = 512 << 10;
 
-/// The first stripe's id is the seed, because it differs between clients.
 #[derive(Default)]
-pub(crate) struct Choice(OnceLock<Mutex<Chooser>>);
+pub(crate) struct Choice {
+    /// The first stripe's id is the seed, because it differs between clients.
+    chooser: OnceLock<Mutex<Chooser>>,
+    network: OnceLock<Weak<dyn Network>>,
+}
+
+impl Choice {
+    fn is_link_full(&self) -> bool {
+        self.network.get().and_then(Weak::upgrade).is_some_and(|network| network.is_link_full())
+    }
+}
 
 /// Counts a stripe as in flight until it is dropped.
 pub(crate) struct Measured<'a> {
@@ -78,9 +88,13 @@ impl Cluster {
         if self.is_networked() { self.config.parity } else { Parity::Client }
     }
 
+    pub(crate) fn watch_link(&self, network: &Arc<dyn Network>) {
+        self.choice.network.get_or_init(|| Arc::downgrade(network));
+    }
+
     pub(crate) fn leaves_parity_to_nodes(&self) -> bool {
         match self.config.parity {
-            Parity::Auto => self.choice.0.get().is_some_and(|chooser| chooser.lock().way() == Way::Nodes),
+            Parity::Auto => self.choice.chooser.get().is_some_and(|chooser| chooser.lock().way() == Way::Nodes),
             parity => parity == Parity::Nodes,
         }
     }
@@ -96,7 +110,7 @@ impl Cluster {
         let measured = match self.config.parity {
             Parity::Nodes => None,
             Parity::Auto if encoded.len >= MEASURED_BYTES_MIN => {
-                let chooser = self.choice.0.get_or_init(|| Mutex::new(Chooser::new(write.id.counter)));
+                let chooser = self.choice.chooser.get_or_init(|| Mutex::new(Chooser::new(write.id.counter)));
                 let flight = chooser.lock().begin(begun, encoded.len.into());
                 Some(Measured { chooser, flight })
             }
@@ -139,9 +153,10 @@ impl Route {
             Ok(_) => state.deadline = (now + patience).min(self.begun + PARITY_WAIT_MAX),
             Err(_) => state.is_abandoned = true,
         });
-        if let (Ok(_), Some(chooser)) = (&result, self.cluster.choice.0.get()) {
+        if let (Ok(_), Some(chooser)) = (&result, self.cluster.choice.chooser.get()) {
             let sent_bytes = if is_data || self.way == Way::Direct { bytes } else { 0 };
-            chooser.lock().progress(now, Progress { bytes: u64::from(head.stripe_len) / head.code.n() as u64, sent_bytes });
+            let progress = Progress { bytes: u64::from(head.stripe_len) / head.code.n() as u64, sent_bytes };
+            chooser.lock().progress(now, progress, || self.cluster.choice.is_link_full());
         }
         result
     }
@@ -171,12 +186,12 @@ impl Route {
             state.is_abandoned |= is_encoder && outcome != Outcome::Stored;
             *state
         });
-        if let (0, Some(chooser)) = (state.waiting, self.cluster.choice.0.get()) {
+        if let (0, Some(chooser)) = (state.waiting, self.cluster.choice.chooser.get()) {
             chooser.lock().note(state.worst);
         }
 
         // During a trial, the disks may still be the limit. With `parity=nodes`, there is no chooser.
-        let is_link_full = self.cluster.choice.0.get().is_none_or(|chooser| chooser.lock().chosen() == Way::Nodes);
+        let is_link_full = self.cluster.choice.chooser.get().is_none_or(|chooser| chooser.lock().chosen() == Way::Nodes);
         if is_link_full && (state.waiting, state.worst) == (0, Outcome::Stored) {
             self.cluster.flush_early(&self.homes);
         }

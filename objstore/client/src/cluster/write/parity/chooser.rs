@@ -5,6 +5,9 @@
 //! stays the same. The nodes' way needs a tenth more throughput than the direct one, both to be chosen and to be kept.
 //!
 //! Throughput is measured in *periods*. Only time with a backlog counts, so a light writer never starts a trial.
+//!
+//! On a busy machine, noise would win trials. The nodes' way is therefore tried, chosen and kept only on a full link. The early trial
+//! begins before anything is known about the link, but its verdict needs a full link too.
 
 use holdfast_objstore_base::rng::Rng;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
@@ -15,6 +18,8 @@ const GAIN_MIN: f64 = 1.1;
 /// Shards are acknowledged in bursts, so a shorter period would mostly measure where its borders fall.
 const PERIOD_STRIPES: u64 = 4;
 const PERIOD_MIN: Duration = Duration::from_millis(100);
+/// A sample of the link takes system calls.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 /// The least periods between two trials. A trial lasts about two periods, at as little as half of the rate.
 const INTERVAL_MIN: u64 = 8;
 const INTERVAL_MAX: u64 = 128;
@@ -65,11 +70,24 @@ struct Period {
     bytes: u64,
     sent_bytes: u64,
     time: Duration,
+    samples: u32,
+    /// The samples that found the link full.
+    full_samples: u32,
 }
 
 impl Period {
     fn plus(self, other: Period) -> Period {
-        Period { bytes: self.bytes + other.bytes, sent_bytes: self.sent_bytes + other.sent_bytes, time: self.time + other.time }
+        Period {
+            bytes: self.bytes + other.bytes,
+            sent_bytes: self.sent_bytes + other.sent_bytes,
+            time: self.time + other.time,
+            samples: self.samples + other.samples,
+            full_samples: self.full_samples + other.full_samples,
+        }
+    }
+
+    fn had_full_link(self) -> bool {
+        3 * self.full_samples > 2 * self.samples
     }
 
     /// Nodes that catch up with the parity of earlier stripes must not make the path look faster than the link.
@@ -106,6 +124,9 @@ pub(super) struct Chooser {
     in_flight: u32,
     /// The running trial has not waited for an interval.
     is_early: bool,
+    /// During the baseline of the running trial.
+    had_full_link: bool,
+    sampled_at: Option<Instant>,
     /// Of the recent periods since the last verdict. A stall of a disk must not make the direct way look limited.
     best_rate: f64,
     /// The size of the largest recent stripes.
@@ -130,6 +151,8 @@ impl Chooser {
             declines: 0,
             in_flight: 0,
             is_early: false,
+            had_full_link: false,
+            sampled_at: None,
             best_rate: 0.0,
             stripe_bytes: 0,
             counted_until: None,
@@ -175,7 +198,7 @@ impl Chooser {
         Flight { way: if is_alone { Way::Direct } else { self.way() }, is_alone, trials }
     }
 
-    pub fn progress(&mut self, now: Instant, Progress { bytes, sent_bytes }: Progress) {
+    pub fn progress(&mut self, now: Instant, Progress { bytes, sent_bytes }: Progress, is_link_full: impl FnOnce() -> bool) {
         self.burst.iter_mut().for_each(|(_, sent)| *sent += sent_bytes);
         if self.is_too_fast_to_judge(now) {
             self.begin_interval();
@@ -187,22 +210,32 @@ impl Chooser {
         self.count_time(now);
         self.period.bytes += bytes;
         self.period.sent_bytes += sent_bytes;
+        if self.sampled_at.is_none_or(|at| now >= at + SAMPLE_INTERVAL) {
+            self.sampled_at = Some(now);
+            self.period.samples += 1;
+            self.period.full_samples += u32::from(is_link_full());
+        }
         if self.period.bytes < PERIOD_STRIPES * self.stripe_bytes || self.period.time < PERIOD_MIN {
             return;
         }
 
         self.best_rate = self.period.rate().max(BEST_RATE_KEPT * self.best_rate);
+        let recent = self.previous.plus(self.period);
         match self.phase {
             Phase::Changing { .. } => return,
             Phase::Steady { periods_left: left @ 2.. } => self.phase = Phase::Steady { periods_left: left - 1 },
+            Phase::Steady { .. } if self.chosen == Way::Direct && !recent.had_full_link() => {}
             Phase::Steady { .. } => {
-                let baseline = if self.chosen == Way::Direct { self.best_rate } else { self.previous.plus(self.period).rate() };
+                self.had_full_link = recent.had_full_link();
+                let baseline = if self.chosen == Way::Direct { self.best_rate } else { recent.rate() };
                 self.begin_trial(self.in_flight, Some(baseline));
             }
             Phase::Trial { baseline } => {
                 let tried = self.period.rate();
                 let (direct, nodes) = if self.chosen == Way::Direct { (baseline, tried) } else { (tried, baseline) };
-                self.choose(if nodes >= GAIN_MIN * direct { Way::Nodes } else { Way::Direct });
+                // Without the parity, the disks may be the limit. One of the two ways is therefore enough.
+                let had_full_link = self.had_full_link || self.period.had_full_link();
+                self.choose(if had_full_link && nodes >= GAIN_MIN * direct { Way::Nodes } else { Way::Direct });
             }
         }
         self.previous = std::mem::take(&mut self.period);
@@ -228,6 +261,7 @@ impl Chooser {
             Phase::Changing { .. } if flight.trials == self.trials => {}
             Phase::Changing { earlier: 1, baseline } => {
                 let so_far = std::mem::take(&mut self.period);
+                self.had_full_link |= so_far.had_full_link();
                 self.phase = Phase::Trial { baseline: baseline.unwrap_or(so_far.rate()) };
             }
             Phase::Changing { earlier, baseline } => self.phase = Phase::Changing { earlier: earlier - 1, baseline },
@@ -295,6 +329,9 @@ mod tests {
         window: usize,
         stripe_bytes: u64,
         direct_bytes_per_second: f64,
+        /// The percentage of the samples that find the link full.
+        full_percent: u64,
+        samples: u32,
         flights: VecDeque<Flight>,
     }
 
@@ -307,6 +344,8 @@ mod tests {
                 window: 2 + rng.below(7) as usize,
                 stripe_bytes: 4 << (20 + rng.below(3)),
                 direct_bytes_per_second: (10_000_000 + rng.below(140_000_000)) as f64,
+                full_percent: 100,
+                samples: 0,
                 flights: VecDeque::new(),
                 rng,
             }
@@ -326,7 +365,10 @@ mod tests {
                 for shard in 0..SHARDS {
                     let jitter = 0.85 + self.rng.below(300) as f64 / 1000.0;
                     self.now += Duration::from_secs_f64(jitter * (self.stripe_bytes / SHARDS) as f64 / rate);
-                    self.chooser.progress(self.now, stored(self.stripe_bytes, shard < DATA_SHARDS || !is_gaining));
+                    self.chooser.progress(self.now, stored(self.stripe_bytes, shard < DATA_SHARDS || !is_gaining), || {
+                        self.samples += 1;
+                        self.rng.below(100) < self.full_percent
+                    });
                 }
 
                 if flight.way == Way::Nodes {
@@ -386,7 +428,7 @@ mod tests {
         let mut send = |chooser: &mut Chooser, shards: u32| {
             for _ in 0..shards {
                 now += shard_time;
-                chooser.progress(now, stored(stripe_bytes, true));
+                chooser.progress(now, stored(stripe_bytes, true), || true);
             }
             now
         };
@@ -397,9 +439,46 @@ mod tests {
 
         // The parity of those stripes makes the trial's 24 shards take only 0.4 s, which would be 167 MB/s.
         let trial_end = send(&mut chooser, 11);
-        (0..12).for_each(|_| chooser.progress(trial_end, stored(stripe_bytes, false)));
-        chooser.progress(trial_end + shard_time / 2, stored(stripe_bytes, true));
+        (0..12).for_each(|_| chooser.progress(trial_end, stored(stripe_bytes, false), || true));
+        chooser.progress(trial_end + shard_time / 2, stored(stripe_bytes, true), || true);
         assert_eq!(chooser.chosen, Way::Nodes);
+    }
+
+    #[test]
+    fn without_a_full_link_only_the_early_trial_runs_and_no_gain_wins_it() {
+        for (seed, (rate, full_percent)) in (0..SEEDS).flat_map(|seed| [(seed, (80e6, 0)), (seed, (800e6, 20))]) {
+            let mut writer = Writer { window: 4, direct_bytes_per_second: rate, full_percent, ..Writer::new(seed) };
+            writer.write(32, 1.5, Outcome::Stored);
+            assert_eq!(writer.chooser.chosen, Way::Direct, "seed {seed}");
+            assert_eq!((writer.write(500, 1.5, Outcome::Stored), writer.chooser.trials), (0.0, 1), "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn the_way_follows_a_link_that_fills_and_empties() {
+        for seed in 0..SEEDS {
+            let mut writer = Writer { full_percent: 0, ..Writer::new(seed) };
+            writer.write(500, 1.5, Outcome::Stored);
+
+            // The trial is overdue, so no interval passes first.
+            writer.full_percent = 100;
+            writer.write(50, 1.5, Outcome::Stored);
+            assert_eq!((writer.chooser.chosen, writer.chooser.trials), (Way::Nodes, 2), "seed {seed}");
+
+            writer.full_percent = 0;
+            writer.write(500, 1.5, Outcome::Stored);
+            assert_eq!((writer.chooser.chosen, writer.chooser.trials), (Way::Direct, 3), "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn the_link_is_sampled_once_per_interval_and_only_with_a_backlog() {
+        for (window, samples_min, samples_max) in [(4, 80, 100), (1, 0, 0)] {
+            // One second has 1,500 shards.
+            let mut writer = Writer { window, stripe_bytes: 4_000_000, direct_bytes_per_second: 1e9, ..Writer::new(1) };
+            writer.write(250, 1.0, Outcome::Stored);
+            assert!((samples_min..=samples_max).contains(&writer.samples), "{}", writer.samples);
+        }
     }
 
     #[test]
@@ -433,7 +512,7 @@ mod tests {
                     0 => chooser.note([Outcome::Stored, Outcome::Declined, Outcome::Late][rng.below(3) as usize]),
                     1..=8 if flights.len() < 8 => flights.push(chooser.begin(now, 1 + rng.below(16 << 20))),
                     9..=16 if !flights.is_empty() => chooser.end(now, flights.swap_remove(rng.below(flights.len() as u64) as usize)),
-                    _ => chooser.progress(now, stored(rng.below(16 << 20), rng.below(3) > 0)),
+                    _ => chooser.progress(now, stored(rng.below(16 << 20), rng.below(3) > 0), || rng.below(8) > 0),
                 }
 
                 if let Phase::Changing { earlier, .. } = chooser.phase {
