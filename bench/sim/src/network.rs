@@ -79,6 +79,22 @@ impl Link {
         if *percent > 0 && rng.below(100) < *percent { 1 + rng.below(*ms_max) } else { 0 }
     }
 
+    async fn send(&self, put: ShardPut, is_synced: bool) -> Result<bool> {
+        let (ms, fences) = (self.late_ms(), self.network.fences.clone());
+        if ms == 0 && !self.way().out_of_contact.get() {
+            return deliver(self.inner.clone(), fences, put, is_synced).await;
+        }
+
+        let (inner, network, number, osd) = (self.inner.clone(), self.network.clone(), self.number, self.osd());
+        let sent = tokio::spawn(async move {
+            tokio::time::sleep(Duration::from_millis(ms)).await;
+            network.ways[number].out_of_contact.until(|out| (!out).then_some(())).await;
+            network.trace.note(format_args!("late shard {} arrives at osd.{number}", put.head.key));
+            deliver(inner, fences, put, is_synced).await
+        });
+        sent.await.unwrap_or_else(|e| Err(Error::Down { osd, why: e.to_string() }))
+    }
+
     fn call<'a, T: Send + 'a>(&'a self, call: impl FnOnce() -> BoxFuture<'a, Result<T>> + Send + 'a) -> BoxFuture<'a, Result<T>> {
         Box::pin(async move {
             self.contact().await;
@@ -87,10 +103,10 @@ impl Link {
     }
 }
 
-async fn deliver(inner: Arc<dyn ShardService>, fences: Arc<Fences>, put: ShardPut) -> Result<()> {
+async fn deliver(inner: Arc<dyn ShardService>, fences: Arc<Fences>, put: ShardPut, is_synced: bool) -> Result<bool> {
     let arrival = fences.arrives(inner.osd(), put.head.key, put.head.session);
-    let done = inner.put(put).await;
-    fences.answered(arrival, &done);
+    let done = if is_synced { inner.put_and_flush(put).await } else { inner.put(put).await.map(|()| false) };
+    fences.answered(arrival, &done.clone().map(drop));
     done
 }
 
@@ -99,20 +115,10 @@ impl ShardService for Link {
         self.inner.osd()
     }
     fn put(&self, put: ShardPut) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            let (ms, fences) = (self.late_ms(), self.network.fences.clone());
-            if ms == 0 && !self.way().out_of_contact.get() {
-                return deliver(self.inner.clone(), fences, put).await;
-            }
-            let (inner, network, number, osd) = (self.inner.clone(), self.network.clone(), self.number, self.osd());
-            let sent = tokio::spawn(async move {
-                tokio::time::sleep(Duration::from_millis(ms)).await;
-                network.ways[number].out_of_contact.until(|out| (!out).then_some(())).await;
-                network.trace.note(format_args!("late shard {} arrives at osd.{number}", put.head.key));
-                deliver(inner, fences, put).await
-            });
-            sent.await.unwrap_or_else(|e| Err(Error::Down { osd, why: e.to_string() }))
-        })
+        Box::pin(async move { self.send(put, false).await.map(drop) })
+    }
+    fn put_and_flush(&self, put: ShardPut) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(self.send(put, true))
     }
     fn flush(&self) -> BoxFuture<'_, Result<()>> {
         self.call(|| self.inner.flush())

@@ -223,8 +223,7 @@ impl Objects for Cluster {
     }
 
     fn write_before_flush(&self, write: StripeWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
-        // Local OSDs save no round trip, and one flush after all puts serves a whole device.
-        if self.is_networked() { Box::pin(self.write_stripe(write, Flush::WithPut)) } else { self.write(write) }
+        if self.external().is_some() { self.write(write) } else { Box::pin(self.write_stripe(write, Flush::WithPut)) }
     }
 
     fn flush(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<Vec<Arc<StripeMeta>>>> {

@@ -83,7 +83,7 @@ pub trait Objects: Send + Sync + 'static {
     /// missing ones named in the answer.
     fn write(&self, write: StripeWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>>>;
 
-    /// Like [`Objects::write`], for a stripe that the caller will flush at once and alone. Remote OSDs flush with their puts.
+    /// Like [`Objects::write`], for a stripe that the caller will flush at once and alone. The OSDs may flush with their puts.
     /// The caller must still call [`Objects::flush`], which then asks only the OSDs that have not confirmed their shard.
     fn write_before_flush(&self, write: StripeWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
         self.write(write)

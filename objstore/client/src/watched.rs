@@ -214,6 +214,9 @@ impl ShardService for Watched {
     fn put(&self, put: ShardPut) -> BoxFuture<'_, Result<()>> {
         self.watch_write(self.inner.put(put))
     }
+    fn put_and_flush(&self, put: ShardPut) -> BoxFuture<'_, Result<bool>> {
+        self.watch_write(self.inner.put_and_flush(put))
+    }
     fn flush(&self) -> BoxFuture<'_, Result<()>> {
         self.watch(self.inner.flush())
     }

@@ -171,6 +171,10 @@ impl Scheduler {
         self.state.lock().device = Some(DeviceShare::for_osd(queue));
     }
 
+    pub(crate) fn is_alone_on_device(&self) -> bool {
+        self.state.lock().device.as_ref().is_some_and(DeviceShare::has_one_osd)
+    }
+
     /// Waits until the transfer may start, for the current [`Origin`]. A flush has no bytes, and never waits. Cancel-safe.
     pub(crate) async fn turn(self: &Arc<Self>, direction: Direction, bytes: u64) -> Turn {
         let origin = Origin::current();

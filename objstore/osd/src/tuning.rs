@@ -17,6 +17,8 @@ pub(crate) struct Tuning {
     pub creates_full_batches: bool,
     /// Blocks ahead of small records are zeroed. That makes their flushes cheaper, but costs seeks.
     pub zeroes_ahead: bool,
+    /// A put that is flushed next may be written and flushed in one call. That saves CPU time, but such calls share fewer journal commits.
+    pub writes_puts_through: bool,
     /// The buffers of large reads are faulted in on another thread.
     pub prefaults_reads: bool,
     /// The bytes of a checkpoint that are written at once. A hard disk seeks to the slot and back for each piece.
@@ -63,6 +65,7 @@ static HARD_DISK: Tuning = Tuning {
     reserves_whole_segments: true,
     creates_full_batches: true,
     zeroes_ahead: false,
+    writes_puts_through: false,
     prefaults_reads: true,
     checkpoint_piece_bytes: 4 << 20,
     spaces_checkpoints: true,
@@ -89,6 +92,7 @@ static OTHER_DEVICE: Tuning = Tuning {
     reserves_whole_segments: false,
     creates_full_batches: false,
     zeroes_ahead: true,
+    writes_puts_through: true,
     prefaults_reads: false,
     checkpoint_piece_bytes: crate::log::PIECE_BYTES,
     spaces_checkpoints: false,

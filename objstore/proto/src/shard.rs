@@ -289,7 +289,8 @@ pub trait ShardService: Send + Sync + 'static {
     /// Appends a shard; returns when the device has it (it is readable at once, but not yet stable). Putting a key that
     /// is already held is answered Ok without a second append when the digests agree, and `Corrupt` otherwise.
     fn put(&self, put: ShardPut) -> BoxFuture<'_, Result<()>>;
-    /// As `put`, and a remote OSD flushes before it replies. After `true`, the shard is durable. After `false`, it still needs a flush.
+    /// As `put`, for a caller that flushes next. A remote OSD flushes before it replies, and a local one if its write can include the flush.
+    /// After `true`, the shard is durable. After `false`, it still needs a flush.
     fn put_and_flush(&self, put: ShardPut) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move { self.put(put).await.map(|()| false) })
     }

@@ -32,6 +32,10 @@ impl SeenFile {
     }
 }
 
+fn is_of_osd(path: &Path) -> bool {
+    path.iter().nth(1).is_some_and(|directory| directory == "osd")
+}
+
 /// The first bytes of the parts.
 fn first(parts: Vec<Bytes>, mut bytes: usize) -> Vec<Bytes> {
     let mut kept = Vec::new();
@@ -113,6 +117,10 @@ impl File for SeenFile {
             this.end("write", done)
         }))
     }
+    /// Every second device offers it. The call is then a write and a flush, so both can fail or take time.
+    fn writes_through(&self) -> bool {
+        self.0.device.number % 2 == 1 && is_of_osd(self.path())
+    }
     fn flush(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             self.0.begin(0).await;
@@ -129,8 +137,7 @@ impl File for SeenFile {
     }
     fn allocate(&self, offset: u64, len: u64) -> Result<()> {
         self.0.power.step();
-        let is_of_osd = self.path().iter().nth(1).is_some_and(|directory| directory == "osd");
-        if is_of_osd && self.0.device.full.load(Ordering::Relaxed) && self.allocated()? < offset + len {
+        if is_of_osd(self.path()) && self.0.device.full.load(Ordering::Relaxed) && self.allocated()? < offset + len {
             return Err(DiskError::Io { call: "fallocate", path: self.path().to_path_buf(), errno: libc::ENOSPC });
         }
         self.0.file.allocate(offset, len)

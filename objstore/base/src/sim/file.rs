@@ -298,7 +298,15 @@ impl File for SimFile {
     fn write_through_at(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let written = offset / BLOCK as u64..(offset + parts.iter().map(|part| part.len() as u64).sum::<u64>()) / BLOCK as u64;
+            let is_fresh = self.shared.state.lock().inodes.get(&self.id).is_some_and(|inode| {
+                written.clone().any(|at| inode.cells.get(&at).is_none_or(|cell| cell.stable.is_none() && cell.versions.is_empty()))
+            });
             self.write(offset, parts).await?;
+            // ext4 flushes the file after a write that has changed its block map. It may overlook the changes of earlier writes.
+            if is_fresh {
+                return self.flush_own().await;
+            }
+
             let mut s = self.shared.state.lock();
             s.step().map_err(|errno| self.error("write", errno))?;
             let mut blocks = s.cover(&self.key, self.shared.options.domain_per_dir);

@@ -52,12 +52,13 @@ impl Gate {
         Ok((osd.claim(term).await?, guard))
     }
 
-    pub async fn put(&self, osd: &dyn ShardService, put: ShardPut) -> Result<()> {
+    /// Returns whether the shard is durable already.
+    pub async fn put(&self, osd: &dyn ShardService, put: ShardPut, wants_flush: bool) -> Result<bool> {
         let key = put.head.key;
         self.shards.tell(|shards| shards.versions.remove(&key));
         // Otherwise the put could succeed on the strength of a copy that is about to vanish.
         self.shards.until(|shards| (!shards.dropping.contains(&key)).then_some(())).await;
-        osd.put(put).await
+        if wants_flush { osd.put_and_flush(put).await } else { osd.put(put).await.map(|()| false) }
     }
 
     pub fn versions(&self, run: OsdRun, keys: Vec<ShardKey>) -> Versions {

@@ -5,7 +5,7 @@
 
 use super::gate::Gate;
 use super::ranges;
-use super::server::execute;
+use super::server::{Body, execute};
 use super::wire::{Answer, Op, Report};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
@@ -58,7 +58,7 @@ type Executed = shard::Result<(Answer, Bytes)>;
 
 impl Limits {
     /// The outer error is a refusal. While the leader cannot be asked, the OSD appears to be down, so that the client uses others or waits.
-    pub async fn execute(&self, osd: &dyn ShardService, gate: &Gate, op: Op, body: Bytes) -> Result<Executed, Error> {
+    pub async fn execute(&self, osd: &dyn ShardService, gate: &Gate, op: Op, body: Body) -> Result<Executed, Error> {
         // Unverified blocks could be those of another bucket, if the segment was reused during the read.
         let op = if let Op::GetBlocks { key, offset, len } = op { Op::Get { key, offset, len } } else { op };
         match self.check_and_execute(osd, gate, op, body).await {
@@ -67,7 +67,7 @@ impl Limits {
         }
     }
 
-    async fn check_and_execute(&self, osd: &dyn ShardService, gate: &Gate, op: Op, body: Bytes) -> Result<Executed, Error> {
+    async fn check_and_execute(&self, osd: &dyn ShardService, gate: &Gate, op: Op, body: Body) -> Result<Executed, Error> {
         match op {
             Op::Flush(_) | Op::Pace { .. } | Op::Reserve { .. } if self.scope.read_only => Err(Error::Refused(READ_ONLY.into())),
             Op::Put { head, .. } => match self.check_put(osd, &head).await? {
@@ -151,7 +151,7 @@ impl Limits {
                 };
             if is_visible { visible.push(token) } else { hidden.push(token.key) }
         }
-        let mut executed = execute(osd, gate, None, Op::Flush(visible), Bytes::new()).await;
+        let mut executed = execute(osd, gate, None, Op::Flush(visible), Body::default()).await;
         if let Ok((Answer::Keys(absent), _)) = &mut executed {
             absent.extend(hidden);
             absent.sort_unstable();

@@ -48,6 +48,13 @@ const REPORT_CHECKS_MAX: usize = 64;
 
 pub(super) type LocalOsds = Box<dyn Fn() -> Vec<Arc<dyn ShardService>> + Send + Sync>;
 
+/// What a call brings beside its operation. Only a put uses it.
+#[derive(Default)]
+pub(super) struct Body {
+    bytes: Bytes,
+    wants_flush: bool,
+}
+
 /// The handler of `Service::Shard`. An OSD must have only one, and must get no changes by another path.
 pub struct ShardServer {
     osds: LocalOsds,
@@ -123,7 +130,8 @@ impl ShardServer {
         let declined = Ok((Answer::Declined, Bytes::new()));
         let Some(cluster) = self.sources.get().and_then(Weak::upgrade).filter(|_| osd.failure().is_none()) else { return declined };
         let Ok(Some(put)) = tokio::time::timeout(BUILD_MAX, maintenance(cluster.pull_shard(pull))).await else { return declined };
-        maintenance(execute(osd, gate, term, Op::Put { head: put.head, crcs: put.crcs, background: put.background }, put.data)).await
+        let body = Body { bytes: put.data, wants_flush: false };
+        maintenance(execute(osd, gate, term, Op::Put { head: put.head, crcs: put.crcs, background: put.background }, body)).await
     }
 
     async fn decode(&self, decode: ShardDecode) -> Option<(Answer, Bytes)> {
@@ -269,11 +277,12 @@ impl ShardServer {
             _ => None,
         };
 
+        let body = Body { bytes: body, wants_flush };
         let mut executed = match (op, limits) {
             (op, limits) if let Some(wanted) = wanted => {
                 let read = async || match &limits {
-                    Some(limits) => Box::pin(limits.execute(&*osd, &gate, op.clone(), Bytes::new())).await,
-                    None => Ok(execute(&*osd, &gate, None, op.clone(), Bytes::new()).await),
+                    Some(limits) => Box::pin(limits.execute(&*osd, &gate, op.clone(), Body::default())).await,
+                    None => Ok(execute(&*osd, &gate, None, op.clone(), Body::default()).await),
                 };
                 let (executed, taken) = Box::pin(origin.scope(gate.replies.read(wanted, read))).await?;
                 room = Some(taken);
@@ -377,13 +386,7 @@ fn client_number(sender: Option<Sender>) -> u64 {
     }
 }
 
-pub(super) async fn execute(
-    osd: &dyn ShardService,
-    gate: &Gate,
-    term: Option<Term>,
-    op: Op,
-    body: Bytes,
-) -> shard::Result<(Answer, Bytes)> {
+pub(super) async fn execute(osd: &dyn ShardService, gate: &Gate, term: Option<Term>, op: Op, body: Body) -> shard::Result<(Answer, Bytes)> {
     let admitted = match term {
         Some(term) if op.is_change() => Some(gate.enter(osd, term).await?),
         _ => None,
@@ -393,8 +396,8 @@ pub(super) async fn execute(
     let answer = match op {
         Op::Put { head, crcs, background } => {
             // The reserved space is for the leader's work.
-            gate.put(osd, ShardPut { head, data: body, crcs, background: background && term.is_some() }).await?;
-            Answer::Done
+            let put = ShardPut { head, data: body.bytes, crcs, background: background && term.is_some() };
+            if gate.put(osd, put, body.wants_flush).await? { Answer::Durable } else { Answer::Done }
         }
         Op::Flush(tokens) => Answer::Keys(flush(osd, tokens).await?),
         Op::Get { key, offset, len } | Op::Fetch { key, offset, len } => {

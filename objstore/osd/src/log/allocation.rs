@@ -57,7 +57,7 @@ impl Backing {
         self.unwritten.load(Ordering::Acquire)
     }
 
-    /// The end of the last write since the blocks were reserved. It only decides where zeroes are worth writing.
+    /// The end of the last write since the blocks were reserved. It decides where zeroes are worth writing, and where a record is not written through.
     pub fn written(&self) -> u32 {
         self.written.load(Ordering::Relaxed)
     }

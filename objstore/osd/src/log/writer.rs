@@ -37,6 +37,8 @@ pub struct Append {
     pub crcs: Option<Arc<[u32]>>,
     /// How far into the reserve it may go.
     pub need: Need,
+    /// The caller flushes next. The write may then make the record stable by itself.
+    pub is_synced: bool,
 }
 
 /// How far into the reserve of segments a record may go.
@@ -62,7 +64,7 @@ pub struct Appended {
 
 impl Append {
     pub fn new(kind: u8, meta: impl Into<Bytes>) -> Self {
-        Self { kind, meta: meta.into(), payload: Bytes::new(), crcs: None, need: Need::Ordinary }
+        Self { kind, meta: meta.into(), payload: Bytes::new(), crcs: None, need: Need::Ordinary, is_synced: false }
     }
     pub fn payload(mut self, payload: Bytes) -> Self {
         self.payload = payload;
@@ -90,7 +92,19 @@ struct Place {
     seq: u64,
     position: Position,
     durable: u64,
+    ground: Ground,
     open: bool,
+}
+
+/// What the blocks of a place were before.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ground {
+    /// Any flush of the domain makes the record stable.
+    Mapped,
+    /// The record needs the flush of its own file.
+    Fresh,
+    /// The same, but the kernel may not know it: a write with forced unit access could leave the block map of the zeroes unstable.
+    Zeroed,
 }
 
 enum Taken {
@@ -142,7 +156,8 @@ impl Log {
             shared.kick_supply();
             let runtime = shared.runtime.clone();
             drop(shared);
-            Detach::new(&runtime, place.write(head, parts, turn, then)).await
+            let is_through = place.may_write_through(append.is_synced);
+            Detach::new(&runtime, place.write(head, parts, turn, is_through, then)).await
         }
     }
 
@@ -342,8 +357,13 @@ impl State {
         let active = self.active.as_mut().expect("the caller saw an active segment");
         let position = Position { life: active.segment.life(), block: active.next_block };
         active.next_block += blocks;
-        active.segment.backing.note_record(active.next_block);
         let (segment, end) = (active.segment.clone(), active.next_block);
+        let ground = match &segment.backing {
+            backing if backing.is_mapped(end) => Ground::Mapped,
+            backing if end > backing.written() => Ground::Fresh,
+            _ => Ground::Zeroed,
+        };
+        segment.backing.note_record(end);
         let seq = self.seq_next;
         self.seq_next += 1;
         self.recent_blocks = self.recent_blocks.saturating_add(blocks);
@@ -356,7 +376,7 @@ impl State {
             Some(u) if u.segment.life() == position.life => (u.last_seq, u.end) = (seq, end),
             _ => self.unflushed.push(Unflushed { segment: segment.clone(), last_seq: seq, end }),
         }
-        Place { shared: shared.clone(), segment, seq, position, durable: self.durable, open: true }
+        Place { shared: shared.clone(), segment, seq, position, durable: self.durable, ground, open: true }
     }
 
     /// Puts the spare segment into use; answers the place of the seal that ends the one before. There must be a spare.
@@ -383,16 +403,17 @@ impl Place {
         head: Head,
         mut parts: Vec<Bytes>,
         turn: Option<Turn>,
+        is_through: bool,
         then: impl FnOnce(Appended) + Send + 'static,
     ) -> Result<Appended> {
         parts.insert(0, head.encode(self.shared.id).freeze());
         let offset = self.position.block as u64 * BLOCK as u64;
-        let (file, is_through) = (&self.segment.file, turn.is_none() && self.may_write_through());
+        let (file, is_through) = (&self.segment.file, is_through && !turn.as_ref().is_some_and(Turn::is_cut));
         let written = match turn {
             Some(turn) if turn.is_cut() => Box::pin(turn.write(&**file, offset, &parts)).await,
-            None if is_through => {
+            turn if is_through => {
                 let began = tokio::time::Instant::now();
-                file.write_through_at(offset, parts.clone()).await.inspect(|()| self.shared.note_commit(began))
+                Turn::make_whole(turn, file.write_through_at(offset, parts.clone())).await.inspect(|()| self.shared.note_commit(began))
             }
             turn => Turn::make_whole(turn, file.write_at(offset, parts.clone())).await,
         };
@@ -413,9 +434,17 @@ impl Place {
     }
 
     /// Writing through makes no other record stable, so all earlier ones must be stable already.
-    fn may_write_through(&self) -> bool {
-        let follows_stable = self.durable + 1 == self.seq;
-        self.shared.config.write_through && follows_stable && !self.segment.backing.is_unwritten() && self.segment.file.writes_through()
+    /// An OSD does it only in place of a flush that it could not share with its neighbours.
+    fn may_write_through(&self, is_synced: bool) -> bool {
+        let config = &self.shared.config;
+        let is_worthwhile = match self.ground {
+            _ if config.write_through => !self.segment.backing.is_unwritten(),
+            _ if !is_synced || !config.kind.tuning().writes_puts_through => false,
+            Ground::Mapped => config.scheduler.as_ref().is_some_and(|scheduler| scheduler.is_alone_on_device()),
+            Ground::Fresh => true,
+            Ground::Zeroed => false,
+        };
+        is_worthwhile && self.durable + 1 == self.seq && self.segment.file.writes_through()
     }
 
     fn finish(mut self, written: disk::Result<()>, is_stable: bool, head: Head, then: impl FnOnce(Appended)) -> Result<Appended> {
@@ -452,7 +481,8 @@ impl Place {
             meta: Bytes::copy_from_slice(&meta),
             crcs: Arc::new([]),
         };
-        self.write(head, Vec::new(), None, |_| ()).await.map(|_| ())
+        let is_through = self.may_write_through(false);
+        self.write(head, Vec::new(), None, is_through, |_| ()).await.map(|_| ())
     }
 
     fn complete(&self, is_stable: bool) {

@@ -46,6 +46,10 @@ impl DeviceShare {
         share
     }
 
+    pub(super) fn has_one_osd(&self) -> bool {
+        self.device.osds.load(Relaxed) == 1
+    }
+
     /// This OSD's part of [`Window::limit_bytes`].
     pub(super) fn limit_bytes(&self) -> Option<u64> {
         let limit = self.device.limit_bytes.load(Relaxed);

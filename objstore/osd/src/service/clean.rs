@@ -488,8 +488,7 @@ impl Inner {
         if self.check(key.into(), entry, &head).is_err() {
             return Ok(Copied::Stuck);
         }
-        let append =
-            Append { kind: KIND_COPY, meta: head.meta.clone(), payload: data, crcs: Some(head.crcs.clone()), need: Need::Cleaning };
+        let append = Append::new(KIND_COPY, head.meta.clone()).payload(data).crcs(head.crcs.clone()).cleaning();
         let this = self.clone();
         let appended = self.log.append_then(append, move |appended| {
             {

@@ -7,6 +7,7 @@ use super::superblock::Superblock;
 use crate::DeviceKind;
 use crate::log::{self, Log};
 use crate::scheduler::{Direction, Scheduler};
+use futures::TryFutureExt;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::disk::DiskError;
 use holdfast_objstore_base::origin::Origin;
@@ -204,7 +205,11 @@ impl ShardService for Osd {
     }
 
     fn put(&self, put: ShardPut) -> BoxFuture<'_, Result<()>> {
-        self.timed(Timed::Put, self.0.put(put))
+        self.timed(Timed::Put, self.0.put(put, false).map_ok(drop))
+    }
+
+    fn put_and_flush(&self, put: ShardPut) -> BoxFuture<'_, Result<bool>> {
+        self.timed(Timed::Put, self.0.put(put, true))
     }
 
     fn flush(&self) -> BoxFuture<'_, Result<()>> {

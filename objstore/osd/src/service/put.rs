@@ -43,7 +43,8 @@ impl Drop for Pending {
 }
 
 impl Inner {
-    pub(super) async fn put(self: &Arc<Self>, mut put: ShardPut) -> Result<()> {
+    /// Returns whether the shard is known to be stable. See [`Append::is_synced`].
+    pub(super) async fn put(self: &Arc<Self>, mut put: ShardPut, is_synced: bool) -> Result<bool> {
         let key = put.head.key;
         self.writable()?;
         let blocks = put.data.len() / BLOCK;
@@ -60,7 +61,7 @@ impl Inner {
 
         let mut tries = 0;
         loop {
-            let result = self.put_once(&put, compressed.as_ref()).await;
+            let result = self.put_once(&put, compressed.as_ref(), is_synced).await;
             if !matches!(result, Err(Error::Full { .. })) || tries >= TRIES_MAX * ROUNDS_PER_TRY {
                 return result;
             }
@@ -73,14 +74,14 @@ impl Inner {
         }
     }
 
-    async fn put_once(self: &Arc<Self>, put: &ShardPut, compressed: Option<&Record>) -> Result<()> {
+    async fn put_once(self: &Arc<Self>, put: &ShardPut, compressed: Option<&Record>, is_synced: bool) -> Result<bool> {
         let key = put.head.key;
         let pending = loop {
             match self.look(key, put.head.session)? {
                 Found::Nothing(pending) => break pending,
                 Found::Held => match self.compare(put).await {
                     Err(Error::NotFound { .. }) => {}
-                    compared => return compared,
+                    compared => return compared.map(|()| false),
                 },
                 Found::OnItsWay(waiters) => {
                     let still = || {
@@ -98,14 +99,14 @@ impl Inner {
         };
         let _busy = self.health.begin(payload.len() as u64);
         let need = if put.background { Need::Background } else { Need::Ordinary };
-        let append = Append { kind: KIND_SHARD, meta, payload, crcs: Some(crcs), need };
+        let append = Append { kind: KIND_SHARD, meta, payload, crcs: Some(crcs), need, is_synced };
         let (this, fenced) = (self.clone(), Arc::new(AtomicBool::new(false)));
         let (late, session) = (fenced.clone(), put.head.session);
         let appended = self.log.append_then(append, move |appended| {
             late.store(!this.indexed(key, session, appended, decoded_blocks), Relaxed);
             drop(pending);
         });
-        Origin { bucket: put.head.hint.bucket, client: session.0, ..Origin::current() }
+        let Appended { seq, .. } = Origin { bucket: put.head.hint.bucket, client: session.0, ..Origin::current() }
             .scope(appended)
             .await
             .map_err(|e| self.refused(e))?;
@@ -118,7 +119,7 @@ impl Inner {
             self.metrics.compressed_puts.inc();
         }
         self.housekeep();
-        Ok(())
+        Ok(is_synced && seq <= self.log.durable_seq())
     }
 
     fn look(self: &Arc<Self>, shard: ShardKey, session: SessionId) -> Result<Found> {

@@ -12,6 +12,7 @@ mod pieces;
 mod protocol;
 mod scrubbing;
 mod shared_reads;
+mod synced_puts;
 mod terms;
 
 use super::*;

@@ -7,4 +7,5 @@ mod restored;
 mod rig;
 mod scanning;
 mod scrubbing;
+mod synced;
 mod throttled;

@@ -17,7 +17,7 @@ use crate::rig::{BUCKET, CODE, Kept, Map};
 use crate::throttled::Throttled;
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::clock::ManualClock;
-use holdfast_objstore_base::sim::SimDisk;
+use holdfast_objstore_base::sim::{Options, SimDisk};
 use holdfast_objstore_client::conformance::{expect, stripe};
 use holdfast_objstore_client::remote::planted::{Bug, plant};
 use holdfast_objstore_client::remote::{OsdLocation, RemoteCluster, Role, ShardServer};
@@ -46,6 +46,7 @@ struct Lab {
     layout: Vec<OsdLocation>,
     disks: Vec<Arc<SimDisk>>,
     osds: Vec<Osd>,
+    disk_options: Options,
     /// Each host's own view of the OSDs, through which it rebuilds shards.
     hosts: Mutex<BTreeMap<u32, Arc<RemoteCluster>>>,
     /// The client, then each leader.
@@ -82,6 +83,10 @@ impl Lab {
     }
 
     async fn with(hosts: &[u64], seed: u64, bug: Option<Bug>) -> Lab {
+        Self::on_disks(hosts, seed, bug, Options::default()).await
+    }
+
+    async fn on_disks(hosts: &[u64], seed: u64, bug: Option<Bug>, disk_options: Options) -> Lab {
         let net = SimNetwork::new(seed);
         let user = connect(net.endpoint("client", Peer::Client(TokenId(1))), Role::Client);
         let mut lab = Lab {
@@ -89,6 +94,7 @@ impl Lab {
             layout: vec![],
             disks: vec![],
             osds: vec![],
+            disk_options,
             client: user.objects(),
             hosts: Mutex::default(),
             users: vec![user],
@@ -109,7 +115,7 @@ impl Lab {
         let host = self.layout.last().map_or(0, |at| at.host.0 + 1);
         for device in 0..osds {
             let id = self.osds.len() as u16;
-            let disk = Arc::new(SimDisk::new(id.into()));
+            let disk = Arc::new(SimDisk::with(id.into(), self.disk_options));
             let options = FormatOptions { segment_bytes: 5 << 20, ..FormatOptions::new(7, OsdId(id), 100 + id as u128, 1) };
             Osd::format(&*disk, Path::new("/osd"), options).unwrap();
             self.osds.push(open(&disk).await);

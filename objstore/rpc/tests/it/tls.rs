@@ -58,6 +58,27 @@ async fn concurrent_calls_share_one_connection_and_few_writes() {
 }
 
 #[tokio::test]
+async fn the_shard_calls_of_one_turn_share_a_write_and_a_hung_one_holds_no_other_reply() {
+    let server = Server::start();
+    server.network.serve(Service::Shard, server.echo.clone());
+    let client = server.client();
+    let channel = client.channel(any_node(&server.address), Service::Shard);
+    let neighbour = channel.sibling().unwrap();
+    channel.call(message("x"), LONG).await.unwrap();
+
+    let writes = || [&client, &server.network].map(|network| network.metrics().sent_batches.get());
+    let before = writes();
+    let mut hung = channel.call(message("wait"), LONG);
+    assert!(futures::poll!(&mut hung).is_pending());
+    try_join_all((0..12).map(|_| neighbour.call(message("x"), LONG))).await.unwrap();
+
+    // The server's writes include its pings.
+    let [requests, replies] = [0, 1].map(|side| writes()[side] - before[side]);
+    assert!(requests == 1 && replies < 4, "{requests} and {replies} writes");
+    assert_eq!((server.echo.started.get(), server.echo.finished.get()), (14, 13));
+}
+
+#[tokio::test]
 async fn a_handler_works_for_the_request_of_its_caller() {
     let server = Server::start();
     for channel in [server.channel(), server.network.channel(any_node(&server.address), Service::Meta)] {

@@ -30,9 +30,9 @@ struct Home {
 }
 
 impl Home {
-    /// `None` while the OSD is out of service.
+    /// `None` while the OSD is out of service. A local OSD returns in a new slot, which tells what it has acknowledged.
     fn of(slot: &Slot) -> Option<Home> {
-        let returns = slot.service.remote()?.returns;
+        let returns = slot.service.remote().map_or(0, |remote| remote.returns);
         slot.failure().is_none().then_some(Home { osd: slot.osd, returns })
     }
 }

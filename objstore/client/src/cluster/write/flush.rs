@@ -70,6 +70,10 @@ impl Cluster {
             return Ok(());
         }
         self.metrics.flushes.inc();
+        if self.are_durable(stripes) {
+            return Ok(());
+        }
+
         let (mut until, mut last) = (None, false);
         loop {
             let slots = self.slots();
@@ -85,6 +89,12 @@ impl Cluster {
                 tokio::time::sleep(LOOK_AGAIN).await;
             }
         }
+    }
+
+    /// Whether the puts have made every shard stable. A flush would then only wait for the shards of other writers.
+    fn are_durable(&self, stripes: &[Arc<StripeMeta>]) -> bool {
+        let slots = self.slots();
+        stripes.iter().all(|stripe| self.confirmed.take(stripe, &slots) == stripe.code.all_shards() && went(stripe, &slots) == 0)
     }
 
     /// Waits for OSDs that were given up because they hung, and for the space to replace the shards of failed ones.

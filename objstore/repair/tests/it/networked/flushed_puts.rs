@@ -8,6 +8,13 @@ use holdfast_objstore_rpc::sim::{Direction, Verdict};
 const SIZES: [u32; 3] = [20_000, CODED, 1 << 20];
 
 impl Lab {
+    /// Its disks can include a flush in a write, and its logs have stable records already.
+    async fn writing_through(hosts: &[u64], bug: Option<Bug>) -> Lab {
+        let mut lab = Lab::on_disks(hosts, 1, bug, Options { write_through: true, ..Options::default() }).await;
+        lab.fill(1, CODED).await;
+        lab
+    }
+
     async fn write_before_flush(&mut self, len: u32) -> Arc<StripeMeta> {
         self.next += 1;
         self.client.write_before_flush(stripe(self.next, CODE, len)).await.unwrap()
@@ -45,6 +52,53 @@ async fn a_put_that_carries_its_flush_survives_a_power_cut_of_every_host() {
         assert_eq!(lab.commit(written).await, 0, "no further round trip");
         assert_eq!(lab.keeps_all_in_power_cut().await, bug.is_none(), "{len} bytes, {bug:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_synced_stripe_takes_one_call_and_one_write_for_each_shard() {
+    for bug in [None, Some(Bug::UnflushedPut)] {
+        let mut lab = Lab::writing_through(&[2, 2, 2], bug).await;
+        let calls = Arc::new(Mutex::new(0));
+        let counted = calls.clone();
+        lab.net.intercept(move |message| {
+            let is_call = matches!(message.request.value(), Ok(Request::Call { .. }));
+            *counted.lock() += u32::from(is_call && message.direction == Direction::Request);
+            Verdict::Deliver
+        });
+
+        let osd_flushes = |lab: &Lab| lab.osds.iter().map(|osd| osd.metrics().flushes.get()).sum::<u64>();
+        let before = osd_flushes(&lab);
+        let written = lab.write_before_flush(CODED).await;
+        lab.commit(written).await;
+
+        assert_eq!((*calls.lock(), osd_flushes(&lab) - before), (6, 0));
+        assert_eq!(lab.keeps_all_in_power_cut().await, bug.is_none());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_whose_own_flush_fails_does_not_count_as_durable() {
+    let mut lab = Lab::writing_through(&[1; 6], None).await;
+    lab.disks[2].fail_flush(1);
+
+    let written = lab.write_before_flush(CODED).await;
+    let shard = written.osds.iter().position(|osd| osd.0 == 2).unwrap();
+    assert_eq!(lab.publish(vec![written]).await[0].missing, 1 << shard);
+    assert!(lab.keeps_all_in_power_cut().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hung_disk_delays_neither_a_put_nor_a_read_of_its_neighbour() {
+    let mut lab = Lab::writing_through(&[2, 2, 2], None).await;
+    lab.disks[0].hold_flushes(true);
+
+    let written = lab.write_before_flush(CODED).await;
+    let shard_on = |osd| written.osds.iter().position(|home| home.0 == osd).unwrap() as u8;
+    assert_eq!(written.missing, 1 << shard_on(0));
+
+    let key = ShardKey { stripe: written.id, shard: shard_on(1) };
+    assert_eq!(lab.users[0].services()[1].get(key, 0, 4096).await.unwrap().data.len(), 4096);
+    assert_eq!((lab.osds[0].shards(), lab.osds[1].shards()), (1, 2), "the first put still hangs");
 }
 
 #[tokio::test(start_paused = true)]
