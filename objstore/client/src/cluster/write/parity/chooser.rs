@@ -462,7 +462,7 @@ mod tests {
 
             // The trial is overdue, so no interval passes first.
             writer.full_percent = 100;
-            writer.write(50, 1.5, Outcome::Stored);
+            writer.write(30, 1.5, Outcome::Stored);
             assert_eq!((writer.chooser.chosen, writer.chooser.trials), (Way::Nodes, 2), "seed {seed}");
 
             writer.full_percent = 0;
