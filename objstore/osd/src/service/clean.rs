@@ -16,7 +16,7 @@ use super::index::{Entry, Key};
 use super::osd::Inner;
 use super::record::KIND_COPY;
 use super::rests::{End, Rests, fill_rests};
-use crate::log::{self, Append, Need, Space};
+use crate::log::{self, Append, Space};
 use futures::future::join_all;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::origin::Origin;
