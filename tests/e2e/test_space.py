@@ -7,6 +7,8 @@ import os
 import pathlib
 import random
 import shutil
+import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -66,22 +68,22 @@ def test_a_deleted_file_makes_room_at_once_even_if_it_was_never_synced(roomy, ro
 
 
 @pytest.mark.full
-def test_msync_reports_a_full_cluster_and_succeeds_after_a_delete(small):
+def test_msync_waits_on_a_full_cluster_and_succeeds_after_a_delete(small):
     data = os.urandom(24 * MIB)
     with open(small.path("mapped"), "w+b") as file:
         file.truncate(len(data))
         fill(small.path("ballast"))
         with mmap.mmap(file.fileno(), 0) as pages:
             pages[:] = data
-            with pytest.raises(OSError, match="No space"):
-                pages.flush()
-        # The kernel and the mount each report the error once.
-        with contextlib.suppress(OSError):
-            os.fsync(file.fileno())
-        os.unlink(small.path("ballast"))
-        with mmap.mmap(file.fileno(), 0) as pages:
-            pages[:] = data
-            pages.flush()
+            # `flush` keeps the interpreter's lock, so it needs a process of its own.
+            program = "import mmap; mmap.mmap(0, 0).flush()"
+            syncing = subprocess.Popen([sys.executable, "-c", program], stdin=file)
+            try:
+                wait_for("the wait for space", lambda: "WritesAwaitSpace" in str(small.status()))
+                assert syncing.poll() is None
+            finally:
+                os.unlink(small.path("ballast"))
+            assert syncing.wait() == 0
     small.drop_caches()
     assert pathlib.Path(small.path("mapped")).read_bytes() == data
 

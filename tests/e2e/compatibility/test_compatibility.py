@@ -154,12 +154,17 @@ def test_released_admin_tokens_keep_their_rights(work):
 @pytest.mark.parametrize("name", ["nodes4", "cached"])
 def test_a_released_disk_cache_serves_its_data(work, name):
     with migrated(work, name) as c:
-        for _ in range(2):
+        # The nodes repack the file at their first startup, and its new stripe is not in the cache.
+        for may_miss in (name == "nodes4", False):
             c.start()
+            if may_miss:
+                c.admin("repack")
+            found = cache_status(c)["used_bytes"]
             data = Path(c.path(CACHED_FILE)).read_bytes()
             cache = cache_status(c)
             assert digest(data) == c.dataset.files[CACHED_FILE]
-            assert cache["hit_bytes"] >= len(data) and cache["miss_bytes"] == cache["errors"] == 0, cache
+            assert found >= len(data) and cache["errors"] == cache["damaged_reads"] == 0, cache
+            assert may_miss or (cache["hit_bytes"] >= len(data) and cache["miss_bytes"] == 0), cache
             c.admin("upgrade")
             c.stop()
 

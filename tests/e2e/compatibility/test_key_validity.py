@@ -62,7 +62,8 @@ def test_a_replica_of_the_previous_release_loses_its_copy_and_says_so(work):
         change(a, "dated", "--expires", "1d")
         for _ in range(2):
             cli(b, "replica", "sync", "--all")
-        assert withheld(a) == ["KeysWithheldFromReplica"] and a.output.count("except 1 whose expiry") == 1
+        assert withheld(a) == ["KeysWithheldFromReplica"]
+        assert a.output.count("except 1 whose expiry or disabled state it cannot store: done") == 1
         assert f"{dated[0]} (withheld by the source" in cli(b, "replica", "promote", "--all", "--with-keys").stderr
         assert [put(b, key, "shared") for key in (plain, dated)] == ["ok", "InvalidAccessKeyId"]
 

@@ -89,11 +89,11 @@ def test_a_new_image_leaves_the_template_of_working_mounters_alone(api):
 
     api.patch("secret/holdfast-join", stringData={"token": "any"})
     api.patch("daemonset/holdfast-mounter", "--subresource=status", status={"numberReady": 1})
-    assert upgrade("image.tag=0.4.0") == (1, "0.3.0", None)
+    assert upgrade("image.tag=0.9.0") == (1, "0.8.0", True)
     assert api.get("statefulset/holdfast")["spec"]["template"]["spec"]["priorityClassName"] == "system-node-critical"
-    assert upgrade("driver.mounter.imageTag=0.4.0") == upgrade("driver.mounter.imageTag=,image.tag=0.4.1") == (2, "0.4.0", True)
+    assert upgrade("driver.mounter.imageTag=0.9.0") == upgrade("driver.mounter.imageTag=,image.tag=0.9.1") == (2, "0.9.0", True)
     api.patch("daemonset/holdfast-mounter", "--subresource=status", status={"numberReady": 0})
-    assert upgrade("image.tag=0.4.2") == (3, "0.4.2", True)
+    assert upgrade("image.tag=0.9.2") == (3, "0.9.2", True)
 
 
 def test_neither_an_upgrade_nor_a_rollback_leaves_members_without_pods(api):

@@ -93,12 +93,12 @@ async fn a_hung_disk_delays_neither_a_put_nor_a_read_of_its_neighbour() {
     lab.disks[0].hold_flushes(true);
 
     let written = lab.write_before_flush(CODED).await;
-    let shard_on = |osd| written.osds.iter().position(|home| home.0 == osd).unwrap() as u8;
-    assert_eq!(written.missing, 1 << shard_on(0));
+    let shard_on = |osd| written.osds.iter().position(|home| home.0 == osd);
+    assert_eq!((shard_on(0), written.missing), (None, 0), "a spare has the hung disk's shard");
 
-    let key = ShardKey { stripe: written.id, shard: shard_on(1) };
+    let key = ShardKey { stripe: written.id, shard: shard_on(1).unwrap() as u8 };
     assert_eq!(lab.users[0].services()[1].get(key, 0, 4096).await.unwrap().data.len(), 4096);
-    assert_eq!((lab.osds[0].shards(), lab.osds[1].shards()), (1, 2), "the first put still hangs");
+    assert_eq!(lab.osds[0].shards(), 1, "the first put still hangs");
 }
 
 #[tokio::test(start_paused = true)]
