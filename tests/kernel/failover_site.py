@@ -1,4 +1,4 @@
-"""The machines of docs/dev/nfs-failover.md, on the private bridge of a `Lab`.
+"""The machines of docs/use/nfs-failover.md, on the private bridge of a `Lab`.
 
 The hosts `a` and `b` and the client `x` are emulated. A second client `y` is a network namespace on `x`.
 The node and one more mount, `other`, are processes of this machine.
@@ -16,7 +16,7 @@ from support.multihost import CLUSTER_PORT, Lab
 from support.transcripts import blocks
 from systemd_machine import BOOT_ARGUMENTS, DEVICES, Shell
 
-PAGE, SINGLE_HOST_PAGE = "dev/nfs-failover.md", "use/smb-and-nfs.md"
+PAGE, SINGLE_HOST_PAGE = "use/nfs-failover.md", "use/smb-and-nfs.md"
 NODE, FLOATING = "10.0.0.2", "10.0.0.100"
 PATIENCE = 400
 NETWORK_UNIT = """[Unit]

@@ -1,4 +1,4 @@
-"""Follows docs/dev/nfs-failover.md, and takes the active host away under clients that check everything they were told.
+"""Follows docs/use/nfs-failover.md, and takes the active host away under clients that check everything they were told.
 
 The tests share the machines, and the open files of one `Witness`. Run them with `-s` to see the pauses.
 """

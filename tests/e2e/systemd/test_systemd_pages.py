@@ -15,7 +15,7 @@ PAGES = sorted(str(path.relative_to(DOCS)) for part in PARTS for path in (DOCS /
 RELEASE = tomllib.loads((REPO / "Cargo.toml").read_text())["workspace"]["package"]["version"].partition("-")[0]
 
 # These are not for a host with the package's units, or have tests with their own servers.
-OTHER_HOSTS = ["deploy/by-hand.md", "deploy/containers.md", "deploy/kubernetes.md", "use/smb-and-nfs.md"]
+OTHER_HOSTS = ["deploy/by-hand.md", "deploy/containers.md", "deploy/kubernetes.md", "use/nfs-failover.md", "use/smb-and-nfs.md"]
 # The machines have no loop devices to spare for emulated ones. tests/e2e/test_bench.py runs such layouts.
 NOT_RUN = [("operate/benchmark.md", "Emulated layouts")]
 
