@@ -72,11 +72,15 @@ class Witness:
         self.expected |= {f"created-{self.round}": b"", f"renamed-{self.round}": b"", "saved.new": contents(f"saved {self.round}")}
         self.append(self.y, "unsynced")
 
-    def wait_for_service(self, since):
-        """Returns the seconds until a new file could be created. The rival asks for the lock all that time."""
+    def wait_for_service(self, since, may_repeat=False):
+        """Returns the seconds until a new file could be created. The rival asks for the lock all that time.
+
+        With `may_repeat`, the failed host can still create the file, but not answer. The repeated exclusive create then finds it.
+        """
         with ThreadPoolExecutor(1) as thread:
             has_lock = thread.submit(self.rival.try_lock, "log")
-            self.x.create("waiting")
+            with contextlib.suppress(FileExistsError) if may_repeat else contextlib.nullcontext():
+                self.x.create("waiting")
             pause = time.monotonic() - since
         assert not has_lock.result()
 
@@ -210,7 +214,8 @@ def test_a_host_that_was_cut_off_returns_and_changes_nothing(site, witness, faul
     witness.make_last_changes()
     end_fault = cut_off(site, host, fault)
     site.swap_roles()
-    print(f"pause after the fault `{fault}`: {witness.wait_for_service(time.monotonic()):.0f} s")
+    pause = witness.wait_for_service(time.monotonic(), may_repeat=fault == "cluster")
+    print(f"pause after the fault `{fault}`: {pause:.0f} s")
     witness.carry_on()
     server = site.active.invocation("nfs-server")
 
@@ -231,7 +236,7 @@ def test_a_host_that_returns_right_after_its_eviction_gives_clients_no_error(sit
     site.swap_roles()
 
     with ThreadPoolExecutor(1) as thread:
-        served = thread.submit(witness.wait_for_service, time.monotonic())
+        served = thread.submit(witness.wait_for_service, time.monotonic(), may_repeat=True)
         wait_for("the eviction", lambda: sessions - site.sessions(), PATIENCE)
         end_fault()
         served.result()
