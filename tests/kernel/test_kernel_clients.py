@@ -87,7 +87,8 @@ def start_server(a, server):
 
 
 def remove_server(a, server):
-    a(f"""umount /x /y /z; systemctl stop {server}; cd /etc/systemd/system
+    """Debian's nfsdcld loops while the kernel's server is stopped."""
+    a(f"""umount /x /y /z; systemctl stop {server} nfsdcld; cd /etc/systemd/system
           rm -r {server}.service.d holdfast-mount@files.service.wants; systemctl daemon-reload""")
 
 

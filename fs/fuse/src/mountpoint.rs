@@ -172,6 +172,12 @@ pub(crate) fn mount(path: &Path, o: &MountOptions) -> Result<(DevFd, SyncCover),
     let (target, options, flags) = (o.automount_link.as_deref().unwrap_or(path), kernel_options(o), kernel_flags(o));
     let target = cstring(target.as_os_str().as_bytes()).map_err(|error| MountError::Io { path: path.into(), error })?;
 
+    if o.automount_link.is_none()
+        && let Err(error) = cstring(FS_TYPE.as_bytes()).and_then(|fs_type| replace::free_device_number(&target, &fs_type, flags))
+    {
+        tracing::debug!(%error, "the dead mount keeps its device number");
+    }
+
     let cover = if o.nosyncfs {
         SyncCover::Waived
     } else {

@@ -6,6 +6,7 @@ use crate::mountpoint::{detach, is_holdfast, mounted_at, statfs_errno};
 use libc::{AT_FDCWD, c_long, c_ulong};
 use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::Mode;
+use nix::unistd::{getegid, geteuid};
 use std::ffi::{CStr, CString, OsStr};
 use std::fs::File;
 use std::io;
@@ -60,18 +61,37 @@ pub(crate) fn attach_at(new: &OwnedFd, target: &CStr) -> io::Result<()> {
     if is_taken { take_place(new, target) } else { attach(new, target, MOVE_MOUNT_T_SYMLINKS) }
 }
 
+/// Puts a dead stand-in in the place of a dead mount. The kernel then frees that mount's device number, and gives it to the next mount
+/// unless a lower one is free. The file handles of NFS-Ganesha contain that number.
+pub(crate) fn free_device_number(target: &CStr, fs_type: &CStr, flags: c_ulong) -> io::Result<()> {
+    if !has_dead_mount(Path::new(OsStr::from_bytes(target.to_bytes()))) {
+        return Ok(());
+    }
+
+    let device = File::options().read(true).write(true).open("/dev/fuse")?;
+    let data = format!("fd={},rootmode=40000,user_id={},group_id={},allow_other", device.as_raw_fd(), geteuid(), getegid());
+    let stand_in = create(c"holdfast", fs_type, flags, &CString::new(data)?)?;
+    drop(device);
+
+    swap(&stand_in, target)
+}
+
 fn has_dead_mount(point: &Path) -> bool {
     mounted_at(point).is_ok_and(|there| there.as_ref().is_some_and(is_holdfast)) && statfs_errno(point) == libc::ENOTCONN
 }
 
 fn take_place(new: &OwnedFd, target: &CStr) -> io::Result<()> {
+    swap(new, target)?;
+    tracing::warn!(mountpoint = %target.to_string_lossy(), "replaced a mount whose daemon had died");
+    Ok(())
+}
+
+fn swap(new: &OwnedFd, target: &CStr) -> io::Result<()> {
     let point = Path::new(OsStr::from_bytes(target.to_bytes()));
     match attach(new, target, MOVE_MOUNT_BENEATH) {
-        Ok(()) => detach(point)?,
-        Err(_) => while_uncovered(point, || attach(new, target, 0))?,
+        Ok(()) => detach(point),
+        Err(_) => while_uncovered(point, || attach(new, target, 0)),
     }
-    tracing::warn!(mountpoint = %point.display(), "replaced a mount whose daemon had died");
-    Ok(())
 }
 
 fn checked(result: c_long) -> io::Result<c_long> {
