@@ -5,6 +5,7 @@ import argparse
 import contextlib
 import json
 import os
+import shutil
 import signal
 import sys
 import tempfile
@@ -88,6 +89,8 @@ def main() -> None:
     if args.mib < 1 or not os.path.isdir(args.directory):
         parser.error("DIR must be a directory and --mib must be positive")
     if os.geteuid() != 0:
+        if not shutil.which("sudo"):
+            sys.exit("mounts and network namespaces need root; run this as root, or install sudo")
         print("mounts and network namespaces need root; continuing with sudo", flush=True)
         os.execvp("sudo", ["sudo", "env", f"HOLDFAST={HOLDFAST}", f"TMPDIR={args.directory}", sys.executable, "-B", *sys.argv])
     signal.signal(signal.SIGTERM, signal.default_int_handler)
