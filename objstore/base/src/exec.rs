@@ -22,6 +22,7 @@ thread_local! {
     static LOAD: RefCell<Load> = RefCell::default();
     static BACKGROUND: Cell<bool> = const { Cell::new(false) };
     static BESIDE: Cell<bool> = const { Cell::new(false) };
+    static DEDICATED: Cell<bool> = const { Cell::new(false) };
     static SETTLE: Cell<Option<Settle>> = const { Cell::new(None) };
     static SERVING: RefCell<Option<Handle>> = const { RefCell::new(None) };
     static MAINTENANCE: RefCell<Option<Handle>> = const { RefCell::new(None) };
@@ -116,6 +117,16 @@ pub fn maintain_on(runtime: Handle) {
 /// See [`maintain_on`].
 pub fn maintenance_runtime() -> Option<Handle> {
     MAINTENANCE.with_borrow(Clone::clone)
+}
+
+/// Declares that this thread uses one disk, and that nothing else waits for it. Its calls then need no detour through a kernel worker.
+pub fn dedicate_thread() {
+    DEDICATED.set(true);
+}
+
+/// See [`dedicate_thread`].
+pub(crate) fn is_dedicated() -> bool {
+    DEDICATED.get()
 }
 
 /// Submits the disk calls that were gathered on this thread and polls briefly. Returns whether one of them has ended.

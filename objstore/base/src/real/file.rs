@@ -121,7 +121,7 @@ impl Handle {
     /// Whether submitting a write could wait for this device while the thread is needed for others. A filesystem notes the time of a
     /// write in its journal, even for a call that must not wait.
     fn write_may_block(&self) -> bool {
-        self.on_filesystem && self.ring_only.load(Ordering::Relaxed)
+        self.on_filesystem && self.ring_only.load(Ordering::Relaxed) && !exec::is_dedicated()
     }
 
     fn read_may_block(&self) -> bool {

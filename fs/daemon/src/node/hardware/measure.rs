@@ -11,6 +11,7 @@ use crate::node::{LocalNode, Status};
 use futures::future::{OptionFuture, join_all};
 use holdfast_fs_node::{Health, To};
 use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::exec;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::real::{self, RealClock};
 use holdfast_objstore_osd::speed::{self, NodeTimes};
@@ -104,7 +105,10 @@ where
     Work: Future<Output = Result<T, speed::Error>> + 'static,
 {
     let (report, outcome) = oneshot::channel();
-    let run = move || async move { drop(report.send(work().await)) };
+    let run = move || async move {
+        exec::dedicate_thread();
+        drop(report.send(work().await));
+    };
     real::runtime::spawn_thread("measure", run).map_err(|error| format!("cannot start a thread: {error}"))?;
 
     match tokio::time::timeout(expected + HANG_TIMEOUT, outcome).await {
