@@ -24,7 +24,11 @@ MOUNT_OPTIONS = (
 )
 PARTS = ("single", "nodes", "external", "protection", "administration", "replication", "history", "security", "owners")
 # Released commands that the help of their parent does not list.
-UNLISTED = {"": ["fs"], "admin": ["osd", "meta", "scrub", "clients", "locks", "evict"], "cluster": ["token", "ok-to-stop", "remove"]}
+UNLISTED = {
+    "": ["fs", "csi"],
+    "admin": ["osd", "meta", "scrub", "clients", "locks", "evict"],
+    "cluster": ["token", "ok-to-stop", "remove"],
+}
 JSON_TYPES = {dict: "object", list: "array", str: "string", bool: "boolean", int: "number", float: "number"}
 
 
