@@ -117,6 +117,11 @@ pub trait Filesystem: Send + Sync + 'static {
         false
     }
 
+    /// Whether a sync is a call to another process, which any thread can make.
+    fn syncs_remotely(&self) -> bool {
+        false
+    }
+
     /// Whether every request waits because the cluster cannot be reached. Must not block.
     fn is_cut_off(&self) -> bool {
         false

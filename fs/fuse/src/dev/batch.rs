@@ -44,6 +44,8 @@ pub(super) struct Batch {
     totals: Totals,
     /// See [`SmallRequests`].
     pub empties_device: bool,
+    /// In a single process, the data thread commits every sync anyway. Other threads would only add hand-offs.
+    spreads_syncs: bool,
 }
 
 #[derive(Default)]
@@ -56,6 +58,7 @@ struct Totals {
     /// A program waits for a request that moves little data. A sync is none, because a stream may sync each of its writes.
     has_small: bool,
     names: usize,
+    has_sync: bool,
     /// Requests that a program waits for, and the thread that sent the last one.
     awaited: usize,
     caller: u32,
@@ -124,6 +127,10 @@ impl SmallRequests {
 }
 
 impl Batch {
+    pub fn new(spreads_syncs: bool) -> Self {
+        Self { spreads_syncs, ..Self::default() }
+    }
+
     pub fn push(&mut self, taken: Taken) {
         if let Taken::Op(context, op, _) = &taken {
             let totals = &mut self.totals;
@@ -143,6 +150,7 @@ impl Batch {
                     Op::Write(write) => write.data.len() < LARGE_WRITE_BYTES,
                     _ => !matches!(op, Op::Fsync(_)),
                 };
+                totals.has_sync |= matches!(op, Op::Fsync(_));
                 totals.names += usize::from(!matches!(op, Op::Read(_) | Op::Write(_) | Op::Fsync(_)));
             }
         }
@@ -182,8 +190,9 @@ impl Batch {
     pub fn next_listener(&self, is_parallel: bool, threads: usize) -> Next {
         // A small request costs its caller about as much CPU time as the server. On two cores, a second thread would only take the caller's.
         let is_wide = threads >= SPREAD_CORES_MIN;
-        // Small writes share stripes, and syncs share commits. Their thread keeps the role until a full batch shows that it falls behind.
-        let is_heavy = is_wide && (self.is_full() || self.totals.names >= SPREAD_NAMES_MIN) || self.totals.read_bytes >= HEAVY_BYTES;
+        // Small writes share stripes, so their thread keeps the role until a full batch shows that it falls behind.
+        let is_worth_spreading = self.is_full() || self.totals.names >= SPREAD_NAMES_MIN || self.spreads_syncs && self.totals.has_sync;
+        let is_heavy = is_wide && is_worth_spreading || self.totals.read_bytes >= HEAVY_BYTES;
         // A write is answered before it is coded, so even a lone writer keeps two threads busy.
         if self.has_large_write() || is_heavy && is_parallel {
             Next::Following
@@ -198,7 +207,7 @@ impl Batch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::op::{Handle, NodeId, Read, Write};
+    use crate::op::{Fsync, Handle, NodeId, Read, Write};
 
     fn reads(count: usize, size: u32) -> Batch {
         let mut batch = Batch::default();
@@ -239,6 +248,18 @@ mod tests {
         assert_eq!([reads(1, 4096), reads(1, 4096)].map(writes_in_batch), [1, 1], "a small request waits for no further write");
         let stream = [(); 10].map(|()| writes_in_batch(Batch::default()));
         assert_eq!(stream, [16, 16, 16, 16, 16, 16, 16, 16, 1, 1]);
+    }
+
+    #[test]
+    fn only_parallel_syncs_of_a_wide_remote_mount_go_round_the_threads() {
+        let next = |is_remote, is_parallel, threads| {
+            let (mut batch, sync) = (Batch::new(is_remote), Fsync { ino: NodeId(2), handle: Handle(1), datasync: true });
+            batch.push(Taken::Op(Context { uid: 0, gid: 0, pid: 7, unique: 1 }, Op::Fsync(sync), InHand::new()));
+            batch.next_listener(is_parallel, threads)
+        };
+
+        assert_eq!(next(true, true, 4), Next::Following);
+        assert_eq!([next(false, true, 4), next(true, true, 2), next(true, false, 4)], [Next::Same, Next::Same, Next::Home]);
     }
 
     #[test]

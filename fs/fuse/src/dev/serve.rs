@@ -181,7 +181,7 @@ struct Serving<'a> {
 
 impl<'a> Serving<'a> {
     fn new(requests: &'a InFlight, filesystem: &'a dyn Filesystem, seat: usize) -> Self {
-        let (pending, batch, spin) = (Pending::new(requests.ids), Batch::default(), Spin::new(POLL_WINDOW));
+        let (pending, batch, spin) = (Pending::new(requests.ids), Batch::new(filesystem.syncs_remotely()), Spin::new(POLL_WINDOW));
         Self { fd: &requests.fd, filesystem, requests, seat, colocate: false, pending, batch, spin, rounds: 0, destroy: None }
     }
 

@@ -198,6 +198,10 @@ impl Filesystem for VfsAdapter {
         self.vfs.commits_at_close()
     }
 
+    fn syncs_remotely(&self) -> bool {
+        self.vfs.is_leased()
+    }
+
     fn forget(&self, items: &[Forget]) {
         let nodes: Vec<(NodeId, u64)> = items.iter().map(|f| (node(f.node), f.lookups)).collect();
         self.vfs.forget(&nodes);
