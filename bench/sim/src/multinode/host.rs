@@ -247,7 +247,9 @@ impl Host {
     }
 
     async fn open_replica(&self, world: &World, network: Arc<dyn Network>) -> Result<Arc<Replica>, Broken> {
-        let log = raft::Config { group: Some(raft::Group::new(network.clone())), ..self.log_config(world) };
+        // Every second host stands for one with many cores.
+        let batches = self.id.0.is_multiple_of(2).then(tokio::runtime::Handle::current);
+        let log = raft::Config { group: Some(raft::Group { batches, ..raft::Group::new(network.clone()) }), ..self.log_config(world) };
         let mut config = world.setup.meta_config(meta::Config { level: network.level().clone(), ..meta::Config::within(8 << 20) });
         (config.state.staged_bytes_max, config.state.held_bytes_max) = (64 << 10, log.held_bytes_max());
         let (disk, cluster) = (Arc::new(self.devices.clone()), Some(CLUSTER.to_be_bytes()));

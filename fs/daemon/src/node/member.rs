@@ -84,7 +84,7 @@ pub(crate) struct Member {
     sealing: SealingKeys,
     machine: Arc<LocalMachine>,
     network: Arc<TlsNetwork>,
-    _threads: [Thread; 2],
+    _threads: Vec<Thread>,
 }
 
 impl Member {
@@ -104,8 +104,10 @@ impl Member {
         let (control, meta) = (Thread::start("control").await?, Thread::start("meta").await?);
         let network = TlsNetwork::at_level(&file.identity, storage.layout.level.clone())?;
         network.start_threads(holdfast_objstore_base::real::runtime::other_cores()).await?;
+        let mut appends = None;
         if let count @ 1.. = crate::thread::spare_cores() {
             network.start_call_threads(count).await?;
+            appends = Some(Thread::start("meta-appends").await?);
         }
         network.metrics().register(registry.sub_registry_with_prefix("holdfast"));
         let streams = {
@@ -127,7 +129,8 @@ impl Member {
 
         let open = async |mut deps: Deps| {
             (deps.log.node, deps.log.address) = (id.0, address.clone());
-            deps.log.group = Some(Group { heartbeats: control.handle.clone(), ..Group::new(raft.clone()) });
+            let batches = appends.as_ref().map(|thread| thread.handle.clone());
+            deps.log.group = Some(Group { heartbeats: control.handle.clone(), batches, ..Group::new(raft.clone()) });
             deps.config.session_lease = options.lease.unwrap_or(deps.config.session_lease);
             deps.config.linger = options.linger.unwrap_or(deps.config.linger);
             meta.handle.spawn(Replica::open(deps)).await.map_err(|e| OpenError::Refused(e.to_string()))?
@@ -181,7 +184,18 @@ impl Member {
         let (join, api) =
             (join::server::JoinService { node: node.clone(), level, sealing: sealing.clone(), backends, store }, Arc::default());
         control.handle.spawn(grpc::serve(streams, join, Arc::clone(&api)));
-        Ok(Member { node, replica, host, zone: options.zone, api, address, sealing, machine, network, _threads: [control, meta] })
+        Ok(Member {
+            node,
+            replica,
+            host,
+            zone: options.zone,
+            api,
+            address,
+            sealing,
+            machine,
+            network,
+            _threads: [control, meta].into_iter().chain(appends).collect(),
+        })
     }
 
     pub fn map(&self) -> Arc<ClusterMap> {

@@ -52,6 +52,8 @@ pub struct Group {
     pub network: Arc<dyn Network>,
     /// Runs heartbeats, elections and the request handler. The WAL and the state machine stay on the runtime that opens the log.
     pub heartbeats: Handle,
+    /// Encodes and sends the leader's appends that have several entries. Without it, the runtime of the log sends all appends.
+    pub batches: Option<Handle>,
     /// Whether the state machine's device is out of space. Called ten times a second on the runtime that opens the log.
     pub state_tight: Arc<dyn Fn() -> bool + Send + Sync>,
     /// The log replaces one that this member has lost. It must be set at every startup until [`MetaLog::is_rejoining`] is false.
@@ -61,7 +63,7 @@ pub struct Group {
 impl Group {
     /// Runs everything on the current runtime.
     pub fn new(network: Arc<dyn Network>) -> Self {
-        Self { network, heartbeats: Handle::current(), state_tight: Arc::new(|| false), rejoining: false }
+        Self { network, heartbeats: Handle::current(), batches: None, state_tight: Arc::new(|| false), rejoining: false }
     }
 }
 

@@ -8,7 +8,6 @@ use super::machine::{Checkpoint, Shared};
 use super::piggyback::{piggyback, send_in_turn};
 use super::record::StoredEntry;
 use super::types::{NodeId, Payload, RaftEntry, Types, Vote, candidate_vote, term_of};
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, Stream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -72,7 +71,7 @@ impl Link {
         }
         let (previous, committed) = (rpc.prev_log_id.map(Into::into), rpc.leader_commit.map(Into::into));
         let request = Request::Append { previous, committed, entries: rpc.entries.iter().map(stored).collect() };
-        let reply = peers.call(self.target, term_of(rpc.vote.leader_id), request, Bytes::new(), APPEND_TIMEOUT).await;
+        let reply = peers.append(self.target, term_of(rpc.vote.leader_id), request, APPEND_TIMEOUT).await;
 
         match (reply.map_err(unreachable)?, rpc.prev_log_id) {
             (Reply::Yes, previous) => Ok(Ok(rpc.entries.last().map(|entry| entry.log_id).or(previous))),

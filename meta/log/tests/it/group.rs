@@ -4,6 +4,7 @@ use crate::members::{Members, dirs, node, until};
 use bytes::Bytes;
 use holdfast_meta_log::{Error, MemberChange, raft};
 use holdfast_objstore_base::disk::Disk;
+use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::sim::Rng;
 use holdfast_objstore_rpc::sim::Faults;
 use std::sync::atomic::Ordering;
@@ -52,6 +53,22 @@ async fn commands_that_arrive_during_a_round_share_the_next_and_keep_their_order
     };
     futures::future::join_all(commands.iter().map(propose)).await;
     assert_eq!(records() - before, 2);
+    assert!(g.converge().await.ends_with(&commands));
+}
+
+#[tokio::test(start_paused = true)]
+async fn batches_and_lone_entries_keep_their_order_on_two_connections() {
+    let _reached = failpoint::must_reach(&["raft.batch_handed_off"]);
+    let g = Members::new(3, 3).await;
+    let (leader, term) = g.leader().await;
+    g.net.set_faults(Faults { delay_min: Duration::ZERO, delay_max: SECOND / 20, ..Faults::default() });
+
+    let commands = Vec::from_iter((0..60u8).map(|number| Bytes::from(vec![number])));
+    for round in commands.chunk_by(|_, next| !matches!(next[0] % 6, 0 | 1)) {
+        let replies = futures::future::join_all(round.iter().map(|command| g.log(leader).propose_in(term, command.clone()))).await;
+        assert!(replies.iter().all(Result::is_ok));
+    }
+
     assert!(g.converge().await.ends_with(&commands));
 }
 

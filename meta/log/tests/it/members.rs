@@ -128,7 +128,8 @@ impl Members {
     pub fn group(&self, i: usize) -> raft::Group {
         let tight = self.hosts[i].tight.clone();
         let network = self.net.endpoint(self.address(i), Peer::Node(node(i)));
-        raft::Group { state_tight: Arc::new(move || tight.load(Ordering::SeqCst)), ..raft::Group::new(network) }
+        let batches = i.is_multiple_of(2).then(tokio::runtime::Handle::current);
+        raft::Group { state_tight: Arc::new(move || tight.load(Ordering::SeqCst)), batches, ..raft::Group::new(network) }
     }
 
     pub async fn start(&mut self, i: usize) {

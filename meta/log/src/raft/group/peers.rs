@@ -10,6 +10,7 @@ use crate::raft::types::Membership;
 use crate::raft::{Config, record};
 use bytes::Bytes;
 use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::cluster::{NodeId, Term};
 use holdfast_objstore_rpc::{Channel, Error, Message, Service, Target};
@@ -29,6 +30,8 @@ enum Lane {
     Control,
     /// The follower receives them on the thread of its log, which saves it two thread changes.
     Entries,
+    /// The same, on the leader's runtime for batches.
+    Batches,
     Images,
 }
 
@@ -108,12 +111,30 @@ impl Peers {
         async { call.await.ok()?.ok() }
     }
 
+    /// A lone entry leaves from the calling thread, because its client would wait for two changes of thread.
+    /// Dropping the result may cancel nothing.
+    pub async fn append(self: &Arc<Self>, to: u64, term: Term, request: Request, timeout: Duration) -> Result<Reply, Error> {
+        let is_batch = matches!(&request, Request::Append { entries, .. } if entries.len() > 1);
+        let Some(runtime) = self.group.batches.as_ref().filter(|_| is_batch) else {
+            return self.call(to, term, request, Bytes::new(), timeout).await;
+        };
+
+        failpoint::reached("raft.batch_handed_off");
+        let this = self.clone();
+        let call = runtime.spawn(async move { this.call_on(Lane::Batches, to, term, request, Bytes::new(), timeout).await });
+        call.await.unwrap_or_else(|_| Err(Error::OutcomeUnknown("the thread for appends has stopped".into())))
+    }
+
     pub async fn call(&self, to: u64, term: Term, request: Request, body: Bytes, timeout: Duration) -> Result<Reply, Error> {
         let lane = match request {
             Request::Append { .. } => Lane::Entries,
             Request::Image { .. } => Lane::Images,
             _ => Lane::Control,
         };
+        self.call_on(lane, to, term, request, body, timeout).await
+    }
+
+    async fn call_on(&self, lane: Lane, to: u64, term: Term, request: Request, body: Bytes, timeout: Duration) -> Result<Reply, Error> {
         let head = Bytes::from(record::encode(&Envelope { term, address: self.address.clone(), request }));
         let timeout = timeout + Duration::from_micros(MICROS_PER_BYTE * (head.len() + body.len()) as u64);
         let reply = self.channel(to, lane)?.call(Message::from_parts(head, body), timeout).await?;
@@ -130,7 +151,7 @@ impl Peers {
         if let Some((_, channel)) = channels.get(&(to, lane)).filter(|(known, _)| *known == address) {
             return Ok(channel.clone());
         }
-        let service = if lane == Lane::Entries { Service::Entries } else { Service::Raft };
+        let service = if matches!(lane, Lane::Entries | Lane::Batches) { Service::Entries } else { Service::Raft };
         let channel = self.group.network.channel(Target { address: address.clone(), node: Some(NodeId(to)) }, service);
         channels.insert((to, lane), (address, channel.clone()));
         Ok(channel)
