@@ -119,7 +119,7 @@ impl Writer {
         st.data.pages.stripe_bytes = self.tables.stripe_bytes().unwrap_or(0);
         let leaving = st.data.pages.hold(run, shards);
 
-        if was_clean || !leaving.stripe.is_empty() {
+        if was_clean || !leaving.stripe.is_empty() && st.data.pages.is_empty() {
             st.data.dirty_since = self.tables.clock.boot_ns();
         }
         self.pressable(inode, st);
@@ -143,16 +143,16 @@ impl Writer {
             let Some(at) = write.start(&st)?.filter(|_| !s.is_over()) else { return Ok(false) };
             let range = at..at + write.len;
             write.place(&mut st, at);
-            // What is dirty there is older: it departs first, so that this write lies over it.
-            let below = st.data.pages.take_overlapping(range.clone());
-            let mut below = st.depart_runs(inode, below);
+            // An append may start elsewhere than the kernel has guessed.
+            let striping = if at == write.args.offset { striping } else { Striping::Alone };
+            let joins_held = matches!(striping, Striping::Held(_)) && st.data.pages.overlaps(range.clone()).next().is_none();
+            let mut below = if joins_held { Vec::new() } else { st.depart_before_direct(inode, &range) };
             // The bytes lie in one of the binding's few receive buffers.
             st.data.stop_keeping();
 
             let run = Frozen { offset: at, data: write.args.data.clone(), charge: Some(charge), space: std::mem::take(space) };
             let (departed, shards) = match striping {
-                // An append may start elsewhere than the kernel has guessed.
-                Striping::Held(shards) if at == write.args.offset => {
+                Striping::Held(shards) => {
                     let (others, stripe) = self.hold(inode, &mut st, run, shards);
                     below.extend(others);
                     (stripe, shards)
@@ -282,9 +282,7 @@ impl Writer {
                 if from == 0 {
                     write.place(st, start);
                 }
-                // What is dirty there is older: it departs first, so that this write lies over it.
-                let below = st.data.pages.take_overlapping(range.clone());
-                let below = st.depart_runs(inode, below);
+                let below = st.depart_before_direct(inode, &range);
                 self.touch_for(write, st);
                 let is_synced = write.durability == Durability::Now && data.len() == a.data.len();
                 let storage = if is_synced { self.storage_for_sync(&s, st, data.len()) } else { Storage::Stripe };
@@ -359,6 +357,13 @@ impl Writer {
 }
 
 impl State {
+    /// Starts the flights that must precede a direct write. What is dirty in its `range` is older, and must lie below it.
+    /// What is dirty between the committed size and that range would be a hole if the write were published alone.
+    fn depart_before_direct(&mut self, inode: &Arc<Inode>, range: &Range<u64>) -> Vec<Departed> {
+        let runs = self.data.pages.take_overlapping(range.start.min(self.data.committed_size)..range.end);
+        self.depart_runs(inode, runs)
+    }
+
     /// Where an append goes: behind all that is there and all that is on its way.
     pub(crate) fn append_offset(&self) -> u64 {
         self.size().max(self.data.unpublished.flying_end())

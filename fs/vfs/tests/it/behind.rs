@@ -152,3 +152,24 @@ async fn a_direct_stream_of_shorter_writes_fills_full_stripes() {
     soon(mount.fsync(file.1, false)).await.unwrap();
     assert_eq!(mebibytes(&rig), [16]);
 }
+
+/// The timer publishes what has landed. Data that stayed in memory would then be a hole below the file's size.
+#[tokio::test(start_paused = true)]
+async fn a_write_that_passes_an_unfinished_stripe_takes_it_along() {
+    // Held and gathered streams with a short tail, and a held stream that writes its last buffer again.
+    for (piece, last) in [(MIB, 6 * MIB..6 * MIB + 4096), (MIB / 8, 6 * MIB..6 * MIB + 4096), (MIB, 5 * MIB..6 * MIB)] {
+        let rig = flash_rig().await;
+        let mount = rig.mount().await;
+        let file = mount.file("f").await;
+        for offset in (0..6 * MIB).step_by(piece) {
+            mount.put_direct(file, offset as u64, vec![1; piece]).await;
+        }
+
+        mount.put_direct(file, last.start as u64, vec![2; last.len()]).await;
+        // The paused clock advances only when every flight has landed.
+        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+
+        let stored: usize = rig.fake.stripes().iter().map(|stripe| stripe.len as usize).sum();
+        assert!(stored >= last.end, "{stored} bytes are stored after pieces of {piece} and {last:?}");
+    }
+}
