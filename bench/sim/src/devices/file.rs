@@ -67,6 +67,28 @@ impl Inner {
         result
     }
 
+    /// Writing through also takes the time of a flush, but makes no earlier write stable.
+    async fn write(self: Arc<Self>, offset: u64, parts: Vec<Bytes>, is_through: bool) -> Result<()> {
+        let bytes: usize = parts.iter().map(Bytes::len).sum();
+        self.begin(bytes).await;
+        if is_through {
+            self.begin(0).await;
+        }
+
+        let (offset, parts) = match if self.blocking { Fate::Done } else { self.device.fate() } {
+            Fate::Done => (offset, parts),
+            Fate::Lost => (offset, Vec::new()),
+            Fate::Short(mille) => (offset, first(parts, bytes / BLOCK * mille as usize / 1000 * BLOCK)),
+            Fate::Astray(blocks) => (offset + blocks * BLOCK as u64, parts),
+        };
+        let done = match (parts.is_empty(), is_through) {
+            (true, _) => Ok(()),
+            (false, true) => self.file.write_through_at(offset, parts).await,
+            (false, false) => self.file.write_at(offset, parts).await,
+        };
+        self.end("write", done)
+    }
+
     /// Runs where it is polled; on a task when it takes time, so that it goes on when nobody waits any more.
     async fn carried<T: Send + 'static>(self: Arc<Self>, work: impl Future<Output = Result<T>> + Send + 'static) -> Result<T> {
         if self.blocking {
@@ -100,24 +122,12 @@ impl File for SeenFile {
         })
     }
     fn write_at(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, Result<()>> {
-        let this = self.0.clone();
-        Box::pin(self.0.clone().carried(async move {
-            this.begin(parts.iter().map(Bytes::len).sum()).await;
-            let fate = if this.blocking { Fate::Done } else { this.device.fate() };
-            let done = match fate {
-                Fate::Done => this.file.write_at(offset, parts).await,
-                Fate::Lost => Ok(()),
-                Fate::Short(mille) => {
-                    let blocks = parts.iter().map(Bytes::len).sum::<usize>() / BLOCK;
-                    let kept = first(parts, blocks * mille as usize / 1000 * BLOCK);
-                    if kept.is_empty() { Ok(()) } else { this.file.write_at(offset, kept).await }
-                }
-                Fate::Astray(blocks) => this.file.write_at(offset + blocks * BLOCK as u64, parts).await,
-            };
-            this.end("write", done)
-        }))
+        Box::pin(self.0.clone().carried(self.0.clone().write(offset, parts, false)))
     }
-    /// Every second device offers it. The call is then a write and a flush, so both can fail or take time.
+    fn write_through_at(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(self.0.clone().carried(self.0.clone().write(offset, parts, true)))
+    }
+    /// Every second device offers it.
     fn writes_through(&self) -> bool {
         self.0.device.number % 2 == 1 && is_of_osd(self.path())
     }
