@@ -71,6 +71,19 @@ def test_only_data_crosses_the_link_and_survives_a_host(lab):
     assert sent >= 2 and computed == 0
 
 
+@pytest.mark.full
+def test_a_default_mount_sees_that_its_link_is_full(lab):
+    lab.cluster()
+    mount = lab.mount("x")
+    mount.run(TC, *"qdisc add dev eth0 root tbf rate 200mbit burst 96k limit 512k".split())
+    data = os.urandom(96 * MIB)
+
+    # The early trial needs no full link. Its verdict and every later trial do.
+    for name in ("first", "second"):
+        save(mount, name, data)
+    wait_for("the nodes compute parity after the early trial", lambda: save(mount, "later", data)[1] > 0, 400)
+
+
 def test_a_local_mount_refuses_parity_on_the_nodes(work):
     os.mkdir(f"{work}/mnt")
     for value, reason in [("nodes", "needs a remote mount"), ("both", "write auto, client or nodes")]:
