@@ -48,14 +48,24 @@ class Counted:
             return probe.count(lambda: self.file.run(workload, f"--number_ios={operations}"))
 
     def small_writes(self, workload, operations, *events):
-        """Counts a run that met no compaction of earlier writes. Only compaction reads the disk during these writes."""
+        """Counts a run that met no compaction of earlier writes, which reads each fragment.
+
+        A slow run also meets the packing of its own inline writes. That takes a few large transfers, which the margins cover.
+        """
         for _ in range(5):
-            self.file.run(workload, "--number_ios=200")  # The log learns that its records are small.
-            counts = self.fio(workload, operations, *events)
-            if counts["read_kib"] < 0.5:
+            with self.repacking_paused():
+                self.file.run(workload, "--number_ios=200")  # The log learns that its records are small.
+                counts = self.fio(workload, operations, *events)
+            if counts["reads"] < 0.03:
                 return counts
             self.servers.settle()
-        pytest.fail(f"every run read the disk: {counts}")
+        pytest.fail(f"every run met compaction: {counts}")
+
+    @contextlib.contextmanager
+    def repacking_paused(self):
+        self.servers.processes[0].cli("admin", "repack", "--pause")
+        yield
+        self.servers.processes[0].cli("admin", "repack", "--resume")
 
 
 @contextlib.contextmanager
