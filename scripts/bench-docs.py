@@ -475,7 +475,10 @@ def leading_table(parts: list[Part]) -> str:
         if job in LOADED_JOBS:
             own, raw = (number(part.cell(job, name)["stats"]["median"] / 1000) for name in (part.own[-1], "raw"))
             return f"{own} ms (disk: {raw} ms)"
-        return f"{number(part.cell(job, part.own[-1])['stats']['median'])} {part.rows[job]['unit']} ({100 * speed:.0f} %)"
+
+        result, unit = part.cell(job, part.own[-1]), part.rows[job]["unit"]
+        cpu = f"CPU {number(result['server_cpu_us_per_op'])} µs per {'MiB' if unit == 'MiB/s' else 'request'}"
+        return f"{number(result['stats']['median'])} {unit} ({100 * speed:.0f} %)<br><sub>{cpu}</sub>"
 
     titles = {"mount": "One host", "hosts": "Three hosts"}
     measured = [part for part in parts if part.name in titles]

@@ -373,7 +373,7 @@ def test_the_measuring_script_feeds_the_generator(work):
     for chart, column in {"mount": "Holdfast 1+0", "hosts": "Holdfast 4+2", "metadata": "Holdfast remote"}.items():
         assert column in Path(work, f"docs/charts/{chart}.svg").read_text()
     readme = Path(work, "README.md").read_text()
-    assert re.search(r"\| Streaming writes( \| [\d,.]+ MiB/s \(\d+ %\)){2}", readme)
+    assert re.search(r"\| Streaming writes( \| [\d,.]+ MiB/s \(\d+ %\)<br><sub>CPU [\d,.]+ µs per MiB</sub>){2}", readme)
     assert re.search(r"beside a streaming writer( \| [\d,.]+ ms \(disk: [\d,.]+ ms\)){2}", readme)
     targets = Path(work, "bench/results/targets.md").read_text()
     assert "baseline is same." in targets and "× the median" in targets
