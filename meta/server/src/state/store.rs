@@ -14,11 +14,11 @@ use super::guarded::{Guarded, guard};
 use super::overlay::Overlay;
 use super::pace::{Pace, ROWS_BYTES};
 use super::read_ahead::ReadAhead;
-use super::recent::RecentRows;
+use super::recent::{Found, Neighbours, RecentRows};
 use super::space_wait::SpaceWait;
 use crate::twin::Twin;
 use bytes::Bytes;
-use holdfast_meta_core::StateError;
+use holdfast_meta_core::{RowKey, StateError};
 use holdfast_meta_log::Blocking;
 use holdfast_objstore_base::checksum::crc32c_parts;
 use holdfast_objstore_base::disk::File;
@@ -281,30 +281,31 @@ impl Snapshot {
         self.recent.get_or_read(key, || self.read(key))
     }
 
-    fn read(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
+    fn read(&self, key: &[u8]) -> Result<Found, StateError> {
         guard(|| {
             let row = self.rows.get(key).map_err(|e| error("read the state", e))?;
             match row {
-                Some(v) => unseal(key, v.value()).map(|value| Some(Bytes::copy_from_slice(value))),
-                None => self.is_absent(key).map(|()| None),
+                Some(v) => unseal(key, v.value()).map(|value| Found::Row(Bytes::copy_from_slice(value))),
+                None => self.is_absent(key).map(Found::Absent),
             }
         })
     }
 
     /// A row that was not found may be there under a key that has rotted. A search that such a key leads astray ends beside it, or, if it lies
     /// above the rows, where these are out of order: so the rows on both sides tell.
-    fn is_absent(&self, key: &[u8]) -> Result<(), StateError> {
+    fn is_absent(&self, key: &[u8]) -> Result<Neighbours, StateError> {
         let read = |e| error("read the state", e);
         let above = self.rows.range(key..).map_err(read)?.next().transpose().map_err(read)?;
         let below = self.rows.range(..key).map_err(read)?.next_back().transpose().map_err(read)?;
-        for (row, in_order) in [(above, std::cmp::Ordering::Greater), (below, std::cmp::Ordering::Less)] {
+        for (row, in_order) in [(&above, std::cmp::Ordering::Greater), (&below, std::cmp::Ordering::Less)] {
             let Some((k, v)) = row else { continue };
             unseal(k.value(), v.value())?;
             if k.value().cmp(key) != in_order {
                 return Err(StateError::damaged("rows are out of order"));
             }
         }
-        Ok(())
+        let [below, above] = [below, above].map(|row| row.map(|(k, _)| RowKey::new(k.value())));
+        Ok(Neighbours { below, above })
     }
 
     /// Rows as they are stored, with their seals.
