@@ -68,6 +68,8 @@ PRESETS = ["full", "short", "tiny"]
 # The wait for background work ends on a condition. A result has a note if that wait reached its bound.
 SETTLE = {"settle": "600s 15s 100ms"}
 FIO = {"rounds": "5 3 1", "size": "4G 384M 4M", "runtime": "5s 1s 100ms", "sustain": "60s 6s 300ms"} | SETTLE
+# The README's table comes from these parts. Their files are at least twice the default memory budget of a small machine.
+UNCACHED = FIO | {"size": "4G 2G 4M", "runtime": "5s 2s 100ms"}
 FLAGS = {
     "network": {"rounds": "3 1 1", "mib": "512 512 4", "seconds": "6 3 1", "mbit": "1000 1000 1000", "outage": "12 12 1"},
     "lab": {"rounds": "3 1 1", "files": "600 600 30", "outage": "60 60 2"},
@@ -75,16 +77,16 @@ FLAGS = {
     "harddisks": {"rounds": "3 2 1", "mib": "1536 1536 12", "photos": "1200 1200 16"},
     "shortwrites": {"rounds": "3 2 1", "mib": "192 192 3", "seconds": "15 5 1"},
     "updated": {"rounds": "3 2 1", "mib": "10240 10240 8", "runtime": "5s 3s 100ms", "sustain": "30s 30s 300ms"},
-    "sharing": {"rounds": "3 3 1", "size": "4G 2G 2M", "runtime": "5s 2s 100ms", "settle": "60s 10s 100ms"},
-    "mount": FIO,
+    "sharing": {"rounds": "3 2 1", "size": "4G 2G 2M", "runtime": "5s 2s 100ms", "settle": "60s 10s 100ms"},
+    "mount": UNCACHED | {"rounds": "5 2 1"},
     "ram": FIO | {"size": "512M 384M 4M"},
     "volume": FIO | {"size": "1G 768M 4M"},
-    "hosts": FIO,
+    "hosts": UNCACHED,
     "s3": {"rounds": "5 3 1", "runtime": "5s 1s 100ms", "objects": "2500 500 8"} | SETTLE,
     "meta": {"rounds": "3 3 1", "files": "10000 2000 10", "entries": "8820 4410 24"} | SETTLE,
     "everyday": {"rounds": "3 3 1", "files": "10000 2000 40", "entries": "8820 1323 42"} | SETTLE,
     "serial": {"rounds": "5 3 1", "mib": "64 64 1", "calls": "125 125 2"},
-    "disks": {"rounds": "3 3 1", "size": "768M 768M 4M", "runtime": "10s 3s 300ms"} | SETTLE,
+    "disks": {"rounds": "3 2 1", "size": "768M 768M 4M", "runtime": "10s 3s 300ms"} | SETTLE,
     "layouts": {"rounds": "3 2 1", "mib": "512 512 16", "seconds": "2 2 1"},
     "failover": {"rounds": "5 3 1"},
     "store": {"rounds": "5 3 1", "mib": "1024 1024 8", "files": "10000 10000 20", "memory": "1G 1G 1G"},
