@@ -397,7 +397,7 @@ def lab_section(part: Part, method: str) -> list[str]:
         "Afterwards, another client counts the whole files.",
         unplugged_table(part),
         "Holdfast keeps the files because its mount is not [evicted](mounts.md#pauses). "
-        "An eviction drops unsynced writes, and was not measured here.",
+        "After an eviction, closed new files [return](../use/mount-crashes.md#closed-files-after-an-eviction).",
     ]
 
 
