@@ -213,7 +213,7 @@ pub struct Kept {
     pub first: u64,
     /// Bytes written since the entry that the snapshot ends at.
     pub bytes: u64,
-    /// Past so many they are not kept any more.
+    /// A checkpoint that finds more drops them.
     pub bytes_max: u64,
 }
 

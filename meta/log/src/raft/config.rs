@@ -28,7 +28,7 @@ pub struct Config {
     pub checkpoint_bytes: u64,
     /// Proposals wait while more than this was written since the last checkpoint began.
     pub wal_bytes_max: u64,
-    /// Bytes kept at most for a snapshot of the state that lies elsewhere ([`StateMachine::keep`]).
+    /// Bytes that a checkpoint leaves at most for a snapshot of the state that lies elsewhere ([`StateMachine::keep`]).
     pub kept_bytes_max: u64,
     /// The record log beneath.
     pub log: log::Config,
@@ -56,7 +56,7 @@ impl Config {
             };
         // From one checkpoint to the next, and as much again while a snapshot is made of the first.
         self.kept_bytes_max = (3 * self.checkpoint_bytes).min(self.wal_bytes_max);
-        let bytes = self.wal_bytes_max + self.checkpoint_bytes + self.held_bytes_max();
+        let bytes = self.wal_bytes_max + self.kept_bytes_max.max(self.checkpoint_bytes + self.held_bytes_max());
         self.log.segments_max = (bytes / self.log.segment_bytes) as u32 + 3 + self.log.segments_ahead;
         self
     }

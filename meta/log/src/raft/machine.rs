@@ -225,6 +225,7 @@ impl Shared {
         let before = self.wal.state.lock().bytes;
         let index = self.sm.checkpoint().await.map_err(|e| e.to_string())?;
         self.wal.metrics.checkpoints.inc();
+        self.wal.hold_after_checkpoint(&*self.sm);
         let id = {
             let mut s = self.wal.state.lock();
             s.bytes = s.bytes.saturating_sub(before);

@@ -105,8 +105,6 @@ pub struct Wal {
     pub unstalled: Notify,
     pub checkpoint_bytes: u64,
     kept_bytes_max: u64,
-    /// A copy has failed since the last call of [`Self::hold`].
-    has_lost_copy: AtomicBool,
     /// It was closed, and nobody looks for late copies any more.
     closed: AtomicBool,
     /// The last record that counts, if all copies in force had everything by then; else 0.
@@ -190,7 +188,6 @@ impl Wal {
             unstalled: Notify::new(),
             checkpoint_bytes: config.checkpoint_bytes,
             kept_bytes_max: config.kept_bytes_max,
-            has_lost_copy: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             closed_at: AtomicU64::new(0),
             spent: Mutex::default(),
@@ -333,7 +330,6 @@ impl Wal {
             failpoint::reached("wal.copy_lost");
             tracing::error!(copy = %member.dir.display(), %why, "a copy of the metadata log is out of service");
         }
-        self.has_lost_copy.store(true, Ordering::Release);
         self.refuse(member.place, why);
         self.tell(Event::Failed(member.place));
         self.mirrors.filled.notify_waiters();
@@ -541,18 +537,23 @@ impl Wal {
 
     /// Holds what the state needs of its entries. When that sets free what an earlier purge had to leave, it is given back.
     pub fn hold(self: &Arc<Self>, sm: &dyn StateMachine) {
+        self.hold_at_most(sm, u64::MAX);
+    }
+
+    /// The same, but it gives up the entries since the snapshot if they exceed their limit.
+    ///
+    /// The database is then the only source of the state. Its disk may have failed unnoticed, unless it has just taken a checkpoint.
+    pub fn hold_after_checkpoint(self: &Arc<Self>, sm: &dyn StateMachine) {
+        self.hold_at_most(sm, self.kept_bytes_max);
+    }
+
+    fn hold_at_most(self: &Arc<Self>, sm: &dyn StateMachine, kept_bytes_max: u64) {
         let (hold, keep) = (sm.hold(), sm.keep());
         let much = keep.is_some_and(|from| self.state.lock().bytes_since(from) >= TIGHT_BYTES);
         // Deletes on a full device need the log to be given back.
-        let is_tight = much && self.tight();
+        let bytes_max = if much && self.tight() { 0 } else { kept_bytes_max };
         let from = {
             let mut s = self.state.lock();
-            if self.has_lost_copy.swap(false, Ordering::AcqRel) {
-                s.doubt_database();
-            }
-
-            let usual_max = if s.is_database_in_doubt() { u64::MAX } else { self.kept_bytes_max };
-            let bytes_max = if is_tight { 0 } else { usual_max };
             let from = s.held_for(hold, keep, bytes_max);
             if s.hold != from {
                 s.set_hold(from);

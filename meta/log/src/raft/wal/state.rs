@@ -30,8 +30,6 @@ pub struct State {
     starts: VecDeque<(u64, u64)>,
     /// Entries from here on were more than the log has room for, and are not kept.
     abandoned: Option<u64>,
-    /// The first entry after the latest failure of a copy.
-    first_after_failure: Option<u64>,
     /// While it is read back: entries that were written again, with the bytes of their records; they count once [`record::Renewed`](crate::raft::record::Renewed) follows.
     pub again: Vec<(u64, Vec<StoredEntry>)>,
     /// Who waits for records, from number `first_pending` on.
@@ -82,16 +80,6 @@ impl State {
     pub(super) fn bytes_since(&self, index: u64) -> u64 {
         let at = self.starts.partition_point(|(i, _)| *i < index);
         self.starts.get(at).map_or(0, |(_, before)| self.written - before)
-    }
-
-    /// A copy has failed, and the database may have been on the same disk.
-    pub(super) fn doubt_database(&mut self) {
-        self.first_after_failure = Some(self.window.next_index());
-    }
-
-    /// While this holds, the snapshot and the entries after it may be all that is left. A later checkpoint proves that the database works.
-    pub(super) fn is_database_in_doubt(&self) -> bool {
-        self.first_after_failure.is_some_and(|first| self.window.purged().is_none_or(|purged| purged.index < first))
     }
 
     /// What is to be held for those two, where entries from `keep` on may take `bytes_max`.

@@ -367,6 +367,37 @@ async fn a_pool_that_takes_no_snapshot_is_told_of_and_the_log_stays_bounded() {
     service.shutdown().await.expect("stops");
 }
 
+/// Between two checkpoints, nothing shows whether the database's disk still works.
+#[tokio::test]
+async fn a_log_that_outgrows_its_snapshot_between_checkpoints_still_rebuilds_the_state() {
+    let pool = Arc::new(Pool::default());
+    let disk = SimDisk::new(8);
+    make(&disk).await;
+    pool.broken.store(true, Ordering::SeqCst);
+    let config = raft::Config { checkpoint_bytes: 256 << 10, kept_bytes_max: 384 << 10, ..log_config(5) };
+    let service = open_log(&disk, Path::new("meta0"), &pool, config).await.expect("opens");
+    let a = Client::mount(&service, "a").await;
+    let f = a.file(home(&a).await, "f").await;
+
+    let shown = || service.status().snapshot.expect("snapshots are made");
+    let mut size = 0;
+    while shown().behind_bytes < 448 << 10 {
+        size += 1;
+        publish(&*a.meta, f, size).await.expect("publishes");
+        assert!(shown().covers, "{:?}", shown());
+    }
+    assert!(service.status().checkpoints > 0);
+
+    drop(a);
+    let disk = disk.crash(1);
+    lose(&disk, Path::new("meta0"));
+    rebuild(&disk, Path::new("meta1"), &pool).await.expect("rebuilds");
+    let service = open(&disk, Path::new("meta1"), &pool, 6).await.expect("opens");
+    let b = Client::mount(&service, "b").await;
+    assert_eq!(b.meta.getattr(f).await.expect("reads").0.size, size);
+    service.shutdown().await.expect("stops");
+}
+
 /// The control: where the log keeps nothing for them, an old snapshot is refused, not served.
 #[tokio::test]
 async fn a_state_that_the_log_cannot_go_on_from_is_refused() {
